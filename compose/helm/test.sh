@@ -60,13 +60,21 @@ helm template test meridian --set 'datacenters[0].name=DC_A' >/dev/null 2>&1 && 
 grep -q 'path: dc-b-1/tls/node.key' "$work/manifests.yaml" || fail "the Secrets of the nodes are not mounted"
 
 echo "== a Kubernetes API server"
-read -r api_port etcd_port peer_port < <(python3 - <<'END'
-import socket
-sockets = [socket.socket() for _ in range(3)]
-[each.bind(("127.0.0.1", 0)) for each in sockets]
-print(*(each.getsockname()[1] for each in sockets))
-END
-)
+# A range of ports that no other test on this machine uses, locked as in tests/src/ports.rs until this script ends.
+locks="${TMPDIR:-/tmp}/meridian-test-ports"
+mkdir -p "$locks"
+is_free() { # FIRST_PORT
+    python3 -c 'import socket, sys
+for port in range(int(sys.argv[1]), int(sys.argv[1]) + 300):
+    socket.socket().bind(("127.0.0.1", port))' "$1" 2>/dev/null
+}
+for ((port_base = 10000; ; port_base += 300)); do
+    [ "$port_base" -lt 32000 ] || fail "no free range of ports"
+    exec 8>"$locks/$port_base"
+    flock -n 8 && is_free "$port_base" && break
+done
+# The nodes take the first hundred.
+api_port=$((port_base + 100)) etcd_port=$((port_base + 101)) peer_port=$((port_base + 102))
 etcd --data-dir "$work/etcd" --listen-client-urls "http://127.0.0.1:$etcd_port" --advertise-client-urls "http://127.0.0.1:$etcd_port" \
     --listen-peer-urls "http://127.0.0.1:$peer_port" --initial-advertise-peer-urls "http://127.0.0.1:$peer_port" \
     --initial-cluster "default=http://127.0.0.1:$peer_port" >"$work/etcd.log" 2>&1 &
@@ -103,7 +111,6 @@ echo "== nodes are added, replaced and removed"
 mkdir "$work/bin" "$work/pods"
 ln -s "$binary" "$work/bin/meridian"
 export PATH="$work/bin:$PATH" MERIDIAN_NODE_ADDRESS=127.0.0.1 MERIDIAN_PUBLIC_ADDRESS=127.0.0.1 MERIDIAN_READY_FILE="$work/cluster/ready.json"
-port_base=$((10000 + RANDOM % 200 * 100))
 meridian init --dir "$work/cluster" --datacenters 1 --nodes 3 --partitions 2 --port-base "$port_base" >/dev/null
 ./nodes.sh secrets "$work/cluster"
 
