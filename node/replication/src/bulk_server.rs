@@ -233,7 +233,7 @@ async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch
             let deletes = volumes.deletes(volume, generation, skip, DELETES_IN_MESSAGE_MAX).await;
             deletes.map(|deletes| (encode_deletes(&deletes), None))
         }
-        Wanted::DeleteCounts { known } => Ok((encode_counts(&volumes.delete_counts().await, known), None)),
+        Wanted::DeleteCounts { known } => Ok((encode_counts(&volumes.delete_counts(), known), None)),
     };
     match read {
         Ok((bytes, committed)) => {

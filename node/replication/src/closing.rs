@@ -72,15 +72,14 @@ impl Inner {
 pub(crate) async fn close_periodically(inner: Arc<Inner>) {
     let limits = &inner.config.limits;
     // A volume that is sealed meanwhile changes it too.
-    let committed = |inner: &Inner| inner.volumes.growing_lengths().values().sum::<u64>();
-    let mut bytes = committed(&inner);
+    let mut bytes = inner.volumes.growing_bytes();
     let mut closed_at = Instant::now();
     loop {
         tokio::time::sleep(limits.close_interval).await;
         if inner.sources.is_empty() {
             continue; // no other datacenter waits for it
         }
-        let bytes_now = committed(&inner);
+        let bytes_now = inner.volumes.growing_bytes();
         // W_data is the minimum over all nodes: an idle node would look like lag, and writers would be slowed for it.
         let others_moved = inner.siblings_moved.swap(false, Ordering::Relaxed);
         // Writers that wait for a destination depend on its reports, which it sends when it receives news.

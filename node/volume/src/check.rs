@@ -65,13 +65,13 @@ impl VolumeSet {
 
     /// The committed lengths of all volumes here, by id: what there is to check.
     pub fn committed_lengths(&self) -> Vec<(VolumeId, u64)> {
-        self.all_opened().iter().map(|volume| (volume.id(), volume.committed())).collect()
+        self.summaries().iter().map(|it| (it.volume, it.committed)).collect()
     }
 
     /// The volumes here with damaged ranges: cheaper than `states`.
     pub fn damaged_volumes(&self) -> Vec<VolumeId> {
-        let volumes = self.all_opened().into_iter();
-        volumes.filter(|volume| !volume.tail.lock().damaged.is_empty()).map(|volume| volume.id()).collect()
+        let is_damaged = |id: &VolumeId| self.opened(*id).is_ok_and(|volume| !volume.tail.lock().damaged.is_empty());
+        self.summaries().iter().filter(|it| it.was_damaged).map(|it| it.volume).filter(is_damaged).collect()
     }
 
     /// Reads the damaged ranges of a volume again, and lists those no more that are intact.

@@ -4,12 +4,10 @@
 //! Invariants: a batch is durable with one sync; needles that are already deleted are skipped, so that a batch may be
 //! repeated.
 
-use std::sync::Arc;
-
 use meridian_types::{FileGeneration, NeedleKey, VolumeId};
 
+use crate::overview::Summary;
 use crate::reader::blocking;
-use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, VolumeSet};
 
 /// The number of deletes in a volume's journal. It only grows.
@@ -48,18 +46,14 @@ impl VolumeSet {
         .await
     }
 
-    /// The volumes here that have deletes. Waits for deletes that are being written.
-    pub async fn delete_counts(&self) -> Vec<DeleteCount> {
-        let volumes = self.all_opened();
-        let counted = blocking(move || {
-            let count = |volume: &Arc<Volume>| DeleteCount {
-                volume: volume.id(),
-                generation: volume.identity.generation,
-                mirror: volume.role == ReplicaRole::Mirror,
-                count: volume.deletes.count(),
-            };
-            Ok(volumes.iter().map(count).filter(|counted| counted.count > 0).collect())
-        });
-        counted.await.unwrap_or_default()
+    /// The volumes here that have deletes. Deletes that are still being written are not counted.
+    pub fn delete_counts(&self) -> Vec<DeleteCount> {
+        let count = |it: &Summary| DeleteCount {
+            volume: it.volume,
+            generation: it.generation,
+            mirror: it.role == ReplicaRole::Mirror,
+            count: it.deletes,
+        };
+        self.summaries().iter().filter(|it| it.deletes > 0).map(count).collect()
     }
 }

@@ -18,6 +18,7 @@
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use meridian_env::{Disk, DiskError, DiskFile};
@@ -49,6 +50,8 @@ pub(crate) struct DeleteJournal {
     waiting: Mutex<Vec<Waiting>>,
     /// Held during I/O by the caller that writes for all.
     end: Mutex<End>,
+    /// The count of `end` after the last `flush`.
+    written_count: AtomicU64,
 }
 
 /// A position between two entries of the journal, and what is before it.
@@ -135,7 +138,8 @@ impl DeleteJournal {
             }
         }
         let end = Mutex::new(End { file: None, point });
-        let journal = Self { disk, path, header, waiting: Mutex::default(), end };
+        let written_count = AtomicU64::new(point.count);
+        let journal = Self { disk, path, header, waiting: Mutex::default(), end, written_count };
         Ok(LoadedDeletes { journal, deletes, damaged: point.damaged })
     }
 
@@ -155,6 +159,11 @@ impl DeleteJournal {
     /// The number of deletes.
     pub(crate) fn count(&self) -> u64 {
         self.paused(|point| point.count)
+    }
+
+    /// As `count`, without waiting for deletes that are being written.
+    pub(crate) fn written_count(&self) -> u64 {
+        self.written_count.load(Ordering::Acquire)
     }
 
     /// Runs `act` while no delete is being written or applied.
@@ -236,14 +245,12 @@ impl DeleteJournal {
     pub(crate) fn flush(&self, apply: impl FnOnce(&[Delete])) {
         let mut end = self.end.lock();
         let waiting = std::mem::take(&mut *self.waiting.lock());
-        if waiting.is_empty() {
-            return;
-        }
         let deletes: Vec<Delete> = waiting.iter().map(|waiting| waiting.delete).collect();
-        let outcome = self.write(&mut end, &deletes).map_err(Arc::new);
-        if outcome.is_ok() {
-            apply(&deletes);
+        let mut outcome = Ok(());
+        if !deletes.is_empty() {
+            outcome = self.write(&mut end, &deletes).map(|()| apply(&deletes)).map_err(Arc::new);
         }
+        self.written_count.store(end.point.count, Ordering::Release); // `restore` may have changed it too
         drop(end);
         for waiting in waiting {
             let _ = waiting.response.send(outcome.clone()); // the caller may have cancelled

@@ -33,6 +33,7 @@ mod mirror;
 mod missing_file;
 mod needle;
 mod open;
+mod overview;
 mod packed_file;
 mod packing;
 mod reader;

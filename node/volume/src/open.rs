@@ -18,7 +18,6 @@ use meridian_env::{Disk, DiskError, DiskFile};
 use meridian_types::limits::VOLUME_SIZE_MAX;
 use meridian_types::{Epoch, Timestamp};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
 
 use crate::ahead::{Ahead, is_ahead};
 use crate::deletes::{DeleteJournal, LoadedDeletes};
@@ -26,6 +25,7 @@ use crate::file_header::{self, FileHeader, FileKind, VOLUME_HEADER_SIZE};
 use crate::index::{Index, Total};
 use crate::journal::{Entry, IndexJournal, JournalPoint, as_gap};
 use crate::needle::{FileIdentity, span};
+use crate::overview::Changes;
 use crate::packed_file::{Packed, VolumeFile};
 use crate::replica_file::Pending;
 use crate::scan::{Evidence, Scan, cut_at, scan};
@@ -41,7 +41,7 @@ pub(crate) fn create(
     directory: &Path,
     header: &VolumeHeader,
     (role, phase): (ReplicaRole, Phase),
-    changed: &Arc<watch::Sender<u64>>,
+    changes: &Arc<Changes>,
 ) -> Result<Volume, VolumeError> {
     let VolumeHeader { volume, generation, epoch, code } = *header;
     let files = Files::new(directory, volume, generation);
@@ -58,7 +58,7 @@ pub(crate) fn create(
     // Written last, and synced with the directory: a volume with a state file has all its files.
     let state = VolumeState { volume, generation, epoch, code, role, phase, committed: VOLUME_HEADER_SIZE };
     state.write(&**disk, &files.state)?;
-    open(disk, &files, changed)
+    open(disk, &files, changes)
 }
 
 /// Refuses to replace files that may hold needles.
@@ -130,11 +130,7 @@ fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskEr
 ///
 /// # Errors
 /// `BadFile` when the volume cannot be identified; `Disk`.
-pub(crate) fn open(
-    disk: &Arc<dyn Disk>,
-    files: &Files,
-    changed: &Arc<watch::Sender<u64>>,
-) -> Result<Volume, VolumeError> {
+pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) -> Result<Volume, VolumeError> {
     let file = VolumeFile::new(open_data(&**disk, files)?);
     let data: Arc<dyn DiskFile> = file.clone();
     let mut first = [0; VOLUME_HEADER_SIZE as usize];
@@ -224,7 +220,7 @@ pub(crate) fn open(
         holes: AtomicU64::new(0),
         raw: RwLock::new(()),
         pending: Mutex::new(recovered.pending),
-        changed: changed.clone(),
+        changes: changes.clone(),
     };
     volume.measure()?;
     Ok(volume)

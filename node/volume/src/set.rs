@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use crate::appender::Appender;
 use crate::hole_punch::HolePunch;
+use crate::overview::Changes;
 use crate::reader::{self, blocking};
 use crate::replica_file::ReplicaFile;
 use crate::state::Phase;
@@ -41,7 +42,7 @@ pub struct VolumeSet {
     /// One creation at a time.
     creating: Mutex<()>,
     unopened: Vec<(String, String)>,
-    changed: Arc<watch::Sender<u64>>,
+    pub(crate) changes: Arc<Changes>,
 }
 
 struct Slot {
@@ -79,7 +80,7 @@ impl VolumeSet {
             slots: RwLock::default(),
             creating: Mutex::default(),
             unopened: Vec::new(),
-            changed: Arc::new(watch::Sender::new(0)),
+            changes: Arc::new(Changes::new()),
         };
         for (stem, has_state) in stems(&set.disk.list(directory)?) {
             if let Err(error) = set.open_one(&stem, has_state) {
@@ -100,7 +101,7 @@ impl VolumeSet {
             let reason = "it holds needles, but has no state file".to_owned();
             return Err(VolumeError::BadFile { file: files.data.display().to_string(), reason });
         }
-        let volume = open::open(&self.disk, &files, &self.changed)?;
+        let volume = open::open(&self.disk, &files, &self.changes)?;
         // At once, so that a start never needs memory for the needles of all volumes.
         if volume.wants_sorting()
             && let Err(error) = volume.sort_index()
@@ -128,8 +129,9 @@ impl VolumeSet {
         } else {
             None
         };
-        self.slots.write().insert(volume.id(), Arc::new(Slot { volume, appender }));
-        self.changed.send_modify(|changes| *changes += 1);
+        let id = volume.id();
+        self.slots.write().insert(id, Arc::new(Slot { volume, appender }));
+        self.changes.report(id);
         Ok(())
     }
 
@@ -143,7 +145,7 @@ impl VolumeSet {
     /// Forgets a volume; what is left of its files stays.
     pub(crate) fn close(&self, volume: VolumeId) {
         self.slots.write().remove(&volume);
-        self.changed.send_modify(|changes| *changes += 1);
+        self.changes.report(volume);
     }
 
     fn slot(&self, volume: VolumeId) -> Result<Arc<Slot>, VolumeError> {
@@ -209,7 +211,7 @@ impl VolumeSet {
             let same = (volume.identity.generation, volume.code, volume.role) == (header.generation, header.code, role);
             return if same { Ok(()) } else { Err(VolumeError::Exists(header.volume)) };
         }
-        self.add(open::create(&self.disk, &self.directory, &header, (role, phase), &self.changed)?)
+        self.add(open::create(&self.disk, &self.directory, &header, (role, phase), &self.changes)?)
     }
 
     /// Appends a needle to a volume of this datacenter; durable on return, together with everything appended before it.
@@ -337,21 +339,17 @@ impl VolumeSet {
 
     /// How far each volume here is committed that is not sealed: cheaper than `states`.
     pub fn growing_lengths(&self) -> BTreeMap<VolumeId, u64> {
-        let length = |slot: &Arc<Slot>| {
-            let tail = slot.volume.tail.lock();
-            (!matches!(tail.phase, Phase::Sealed { .. })).then_some((slot.volume.id(), tail.committed))
-        };
-        self.slots.read().values().filter_map(length).collect()
+        self.summaries().iter().filter(|it| !it.is_sealed).map(|it| (it.volume, it.committed)).collect()
+    }
+
+    /// The sum of the committed lengths of the volumes here that are not sealed, in bytes.
+    pub fn growing_bytes(&self) -> u64 {
+        self.summaries().iter().filter(|it| !it.is_sealed).map(|it| it.committed).sum()
     }
 
     /// The sealed volumes here, with the generation and the length of their files: cheaper than `states`.
     pub fn sealed_lengths(&self) -> Vec<(VolumeId, FileGeneration, u64)> {
-        let length = |slot: &Arc<Slot>| {
-            let (volume, tail) = (&slot.volume, slot.volume.tail.lock());
-            let is_sealed = matches!(tail.phase, Phase::Sealed { .. });
-            is_sealed.then_some((volume.id(), volume.identity.generation, tail.committed))
-        };
-        self.slots.read().values().filter_map(length).collect()
+        self.summaries().iter().filter(|it| it.is_sealed).map(|it| (it.volume, it.generation, it.committed)).collect()
     }
 
     /// The volume files that could not be opened, with the reasons.
@@ -364,15 +362,15 @@ impl VolumeSet {
     /// is sealed.
     pub fn close_through(&self, t: Timestamp) {
         self.clock.observe(t); // first, so that every later stamp is above `t`
-        let moved = self.slots().iter().filter(|slot| slot.volume.close_through(t)).count();
+        let moved = self.slots.read().values().filter(|slot| slot.volume.close_through(t)).count();
         if moved > 0 {
-            self.changed.send_modify(|changes| *changes += 1);
+            self.changes.wake();
         }
     }
 
     /// Changes whenever a volume's committed length, `closed` or state changes. The value has no meaning.
     pub fn changed(&self) -> watch::Receiver<u64> {
-        self.changed.subscribe()
+        self.changes.subscribe()
     }
 
     /// Returns at most `size_max` bytes of the volume file, up to its committed length. They are not verified, and may
@@ -495,6 +493,7 @@ impl VolumeSet {
     /// `Disk`: some files are left.
     pub async fn remove(&self, volume: VolumeId) -> Result<(), VolumeError> {
         let slot = self.slots.write().remove(&volume);
+        self.changes.report(volume);
         let (disk, directory) = (Arc::clone(&self.disk), self.directory.clone());
         blocking(move || {
             if let Some(slot) = slot {
@@ -509,9 +508,7 @@ impl VolumeSet {
             }
             Ok(disk.sync_directory(&directory)?)
         })
-        .await?;
-        self.changed.send_modify(|changes| *changes += 1);
-        Ok(())
+        .await
     }
 
     /// Records `epoch`, refuses all further appends, waits for those in flight, and returns the committed length: the

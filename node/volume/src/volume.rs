@@ -10,8 +10,7 @@
 //! - Every needle with a stamp up to `closed` is before `committed`, and no later append gets such a stamp
 //!   (closed-before-watermark).
 //! - A failed volume stays failed: it acknowledges nothing more (failed-sync-is-final). Only one that found no space
-//!   can
-//!   be sealed and used again.
+//!   can be sealed and used again.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -21,7 +20,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use meridian_env::{Disk, DiskError, DiskFile};
 use meridian_types::{Epoch, FileGeneration, NeedleKey, ReplicaCode, Timestamp, VolumeId};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
 
 use crate::ahead::Ahead;
 use crate::deletes::{Delete, DeleteJournal};
@@ -29,6 +27,7 @@ use crate::file_header::VOLUME_HEADER_SIZE;
 use crate::index::Index;
 use crate::journal::{Entry, IndexJournal, as_gap};
 use crate::needle::FileIdentity;
+use crate::overview::Changes;
 use crate::packed_file::{PackedNames, VolumeFile};
 use crate::replica_file::Pending;
 use crate::state::{Phase, VolumeState};
@@ -147,7 +146,7 @@ pub(crate) struct Volume {
     pub(crate) raw: RwLock<()>,
     /// Needles in the file between `committed` and its end.
     pub(crate) pending: Mutex<Pending>,
-    pub(crate) changed: Arc<watch::Sender<u64>>,
+    pub(crate) changes: Arc<Changes>,
 }
 
 /// Whether the disk of `path` has room for this many more bytes of needles.
@@ -561,6 +560,6 @@ impl Volume {
     }
 
     pub(crate) fn bump(&self) {
-        self.changed.send_modify(|changes| *changes += 1);
+        self.changes.report(self.id());
     }
 }

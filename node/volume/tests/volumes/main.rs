@@ -7,6 +7,7 @@ mod damage;
 mod faults;
 mod live_needles;
 mod mirrors;
+mod overview;
 mod seal;
 mod setup;
 mod sorted;
