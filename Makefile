@@ -87,10 +87,10 @@ slow-clients: release ## measure latency and memory with 2,000 slow readers and 
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 	MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" SLOW_CLIENTS=full cargo test --locked --workspace --test end_to_end -- slow_clients:: --nocapture
 
-chaos: install ## run the simulation, and the repair planner with 100,000 random clusters: SEEDS=n [SEED=k]
+chaos: install ## run the simulation with its planted bugs, and the repair planner with 100,000 random clusters: SEEDS=n [SEED=k]
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
-	SEEDS=$(SEEDS) $(if $(SEED),SEED=$(SEED)) cargo test --locked --workspace --test simulation short_run -- --nocapture
+	SEEDS=$(SEEDS) $(if $(SEED),SEED=$(SEED)) cargo test --locked --workspace --test simulation -- --nocapture $(if $(SEED),short_run)
 	[ -n "$(SEED)" ] || PROPTEST_CASES=100000 cargo test --locked -p meridian -p meridian-tests -p meridian-topology --lib repair_ends
 
 dist: release ## make the packages of a release: .deb, tarball, debug symbols, bill of materials, checksums

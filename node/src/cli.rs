@@ -172,7 +172,7 @@ pub struct NodeArgs {
 pub enum NodeCommand {
     /// List the nodes of a datacenter: rack, state, and what they store.
     List,
-    /// Stop placing new data on a node, and move its volumes to other nodes.
+    /// Stop placing new data on a node, and move its volumes and mirrors to other nodes.
     Drain {
         /// The name or number of the node.
         node: String,

@@ -1,6 +1,7 @@
 //! A datacenter that changes its nodes while clients work: one is replaced, some are added, some are removed.
 //!
-//! `MERIDIAN_TEST_FULL=1` measures the balance with 16 partitions and volumes of 64 MiB, and needs 8 GB of disk.
+//! `MERIDIAN_TEST_FULL=1` uses 16 clients, 16 partitions and volumes of 64 MiB, and limits the retries of clients. It
+//! needs 20 GB of disk, and a machine that does nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +17,6 @@ use tokio::task::JoinSet;
 const BUCKET: &str = "kept";
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(400);
-const CLIENTS: usize = 4;
 /// Objects that each client writes again and again, so that the load has an end.
 const KEYS: usize = 60;
 /// A client's pause between two requests: the test is about moves, and not about speed.
@@ -36,26 +36,36 @@ fn body(index: usize, round: usize) -> Bytes {
 /// Clients that write and read while nodes change. Each has its own keys, and knows what it wrote last.
 struct Clients {
     stop: Arc<AtomicBool>,
-    writes: Arc<AtomicUsize>,
+    counts: Arc<Counts>,
     running: JoinSet<Result<BTreeMap<usize, usize>>>,
 }
 
+#[derive(Debug, Default)]
+struct Counts {
+    writes: AtomicUsize,
+    failed_puts: AtomicUsize,
+    failed_gets: AtomicUsize,
+    /// Reads whose first retry failed too.
+    failed_get_retries: AtomicUsize,
+}
+
 impl Clients {
-    fn start(cluster: &Cluster, nodes: &[&str]) -> Self {
-        let (stop, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+    fn start(cluster: &Cluster, nodes: &[&str], size: &Size) -> Self {
+        let (stop, counts) = (Arc::new(AtomicBool::new(false)), Arc::<Counts>::default());
         let mut running = JoinSet::new();
-        for client in 0..CLIENTS {
+        for client in 0..size.clients {
             let s3: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
-            let (stop, writes) = (Arc::clone(&stop), Arc::clone(&writes));
-            running.spawn(async move { work(client, &s3, &stop, &writes).await });
+            let (stop, counts) = (Arc::clone(&stop), Arc::clone(&counts));
+            running.spawn(async move { work(client, &s3, &stop, &counts).await });
         }
-        Self { stop, writes, running }
+        Self { stop, counts, running }
     }
 
     /// Returns once the clients have written so much more.
     async fn write_more(&self, count: usize) -> Result<()> {
-        let target = self.writes.load(Ordering::Relaxed) + count;
-        wait_until("further writes", SETTLED, async || self.writes.load(Ordering::Relaxed) >= target).await
+        let writes = || self.counts.writes.load(Ordering::Relaxed);
+        let target = writes() + count;
+        wait_until("further writes", SETTLED, async || writes() >= target).await
     }
 
     /// The rounds that were acknowledged last, by key.
@@ -69,42 +79,44 @@ impl Clients {
     }
 }
 
-async fn work(client: usize, s3: &[S3], stop: &AtomicBool, writes: &AtomicUsize) -> Result<BTreeMap<usize, usize>> {
+async fn work(client: usize, s3: &[S3], stop: &AtomicBool, counts: &Counts) -> Result<BTreeMap<usize, usize>> {
     let mut written = BTreeMap::new();
     for step in client.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
         let (key, round) = (client * KEYS + step % KEYS, step);
-        put(s3, step, key, round).await?;
+        put(s3, step, (key, round), counts).await?;
         written.insert(key, round);
-        writes.fetch_add(1, Ordering::Relaxed);
+        counts.writes.fetch_add(1, Ordering::Relaxed);
         let (key, round) = written
             .iter()
             .nth(step * 7 % written.len())
             .map(|(key, round)| (*key, *round))
             .context("nothing written")?;
-        get(s3, step, key, round).await?;
+        get(s3, step, (key, round), counts).await?;
         tokio::time::sleep(PAUSE).await;
     }
     Ok(written)
 }
 
 /// An overwrite may be tried again: it has the same content.
-async fn put(s3: &[S3], step: usize, key: usize, round: usize) -> Result<()> {
+async fn put(s3: &[S3], step: usize, (key, round): (usize, usize), counts: &Counts) -> Result<()> {
     let until = Instant::now() + WRITE_PATIENCE;
     for attempt in 0.. {
         match s3[(step + attempt) % s3.len()].put(BUCKET, &key.to_string(), body(key, round)).await {
             Ok(_) => break,
             Err(error) if Instant::now() >= until => return Err(error.context(format!("PUT {key}"))),
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(error) => eprintln!("PUT {key}: {error:#}"),
         }
+        counts.failed_puts.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(PAUSE).await;
     }
     Ok(())
 }
 
-/// No read fails after the first retry, which tries the other nodes in turn, as a load balancer does.
-async fn get(s3: &[S3], step: usize, key: usize, round: usize) -> Result<()> {
+/// A read that fails tries the other nodes in turn, as a load balancer does.
+async fn get(s3: &[S3], step: usize, (key, round): (usize, usize), counts: &Counts) -> Result<()> {
     let mut failed = None;
     for attempt in 0..=s3.len() {
         match s3[(step + attempt) % s3.len()].get(BUCKET, &key.to_string()).await {
@@ -112,8 +124,10 @@ async fn get(s3: &[S3], step: usize, key: usize, round: usize) -> Result<()> {
                 ensure!(found == Some(body(key, round)), "GET {key}: not what was written last");
                 return Ok(());
             }
-            Err(error) => failed = Some(error),
+            Err(error) => eprintln!("GET {key}: {:#}", failed.insert(error)),
         }
+        let count = if attempt == 0 { &counts.failed_gets } else { &counts.failed_get_retries };
+        count.fetch_add(1, Ordering::Relaxed);
     }
     Err(failed.context("an attempt")?.context(format!("GET {key}, also at the other nodes")))
 }
@@ -181,10 +195,17 @@ struct Size {
     volume_mib: u64,
     /// Objects of 4 MiB that are there from the start.
     large_objects: usize,
+    clients: usize,
+    /// Failed attempts of clients count. On a busy machine any request can time out.
+    is_strict: bool,
 }
 
-const SMALL: Size = Size { partitions: 4, volume_mib: 2, large_objects: 0 };
-const FULL: Size = Size { partitions: 16, volume_mib: 64, large_objects: 500 };
+const SMALL: Size = Size { partitions: 4, volume_mib: 2, large_objects: 0, clients: 4, is_strict: false };
+const FULL: Size = Size { partitions: 16, volume_mib: 64, large_objects: 500, clients: 16, is_strict: true };
+
+fn size() -> Size {
+    if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { FULL } else { SMALL }
+}
 
 fn prepare(datacenters: u16, size: &Size) -> Result<Cluster> {
     let partitions = size.partitions;
@@ -199,11 +220,14 @@ fn prepare(datacenters: u16, size: &Size) -> Result<Cluster> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_replaced_while_clients_work() -> Result<()> {
-    let mut cluster = prepare(3, &SMALL)?;
+    let size = size();
+    let size = Size { large_objects: size.large_objects / 4, ..size }; // three datacenters store each
+    let mut cluster = prepare(3, &size)?;
     cluster.run().await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     wait_for_map(&cluster, "dc-a-1").await?;
-    let clients = Clients::start(&cluster, &["dc-a-1", "dc-a-3"]);
+    write_large_objects(&cluster, &size).await?;
+    let clients = Clients::start(&cluster, &["dc-a-1", "dc-a-3"], &size);
     clients.write_more(150).await?;
 
     let survivors = ["dc-a-1", "dc-a-3"];
@@ -220,6 +244,7 @@ async fn a_dead_node_is_replaced_while_clients_work() -> Result<()> {
     let trial = run(&cluster, &["node", "replace", "dc-a-2", "dc-a-4", "--dry-run"])?;
     ensure!(trial.contains("dc-a-4 would replace dc-a-2"), "{trial}");
     cluster.retire("dc-a-2")?;
+    let began = Instant::now();
     run(&cluster, &["node", "replace", "dc-a-2", "dc-a-4"])?;
     cluster.join("dc-a-4")?;
     cluster.wait_ready().await?;
@@ -227,7 +252,9 @@ async fn a_dead_node_is_replaced_while_clients_work() -> Result<()> {
     let after = files(&cluster, &["dc-a-1", "dc-a-3", "dc-a-4"])?;
     let is_moved = |file: &(&(String, String), &u64)| known.contains(&file.0.1) && !before.contains_key(file.0);
     let moved: u64 = after.iter().filter(is_moved).map(|(_, bytes)| bytes).sum();
-    eprintln!("the lost node had {lost} bytes; {moved} were copied");
+    eprintln!("the lost node had {lost} bytes; {moved} were copied in {:.1?}; {:?}", began.elapsed(), clients.counts);
+    let failed = clients.counts.failed_get_retries.load(Ordering::Relaxed);
+    ensure!(failed == 0 || !size.is_strict, "{failed} reads failed after their first retry");
     ensure!(moved * 10 <= lost * 11, "{moved} bytes were copied for {lost}");
 
     // The new node votes: without another one the datacenter goes on.
@@ -248,6 +275,35 @@ async fn a_dead_node_is_replaced_while_clients_work() -> Result<()> {
     wait_for_repair(&cluster, "dc-a-1").await?;
     replicas_become_equal(&cluster, "dc-a-1").await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drained_node_gives_away_its_volumes_and_mirrors() -> Result<()> {
+    let mut cluster = prepare(2, &SMALL)?;
+    cluster.run().await?;
+    cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
+    wait_for_map(&cluster, "dc-a-1").await?;
+    cluster.wait_replicated("dc-b", &[])?;
+    let written: BTreeMap<usize, usize> = (0..120).map(|key| (key, 0)).collect();
+    let nodes = cluster.nodes();
+    for key in written.keys() {
+        put(&[cluster.s3(&nodes[key % nodes.len()])], 0, (*key, 0), &Counts::default()).await?;
+    }
+    cluster.wait_replicated("dc-a,dc-b", &[])?;
+    let held = files(&cluster, &["dc-a-2"])?;
+    // The last byte of a volume's id is its datacenter.
+    let datacenter_of = |(_, name): &(String, String)| Some(name.split('-').next()?.parse::<u32>().ok()? & 0xff);
+    let owners: BTreeSet<u32> = held.keys().filter_map(datacenter_of).collect();
+    ensure!(owners == [1, 2].into(), "it has no volumes or no mirrors: {held:?}");
+
+    json(&cluster, "dc-a-1", &["node", "drain", "dc-a-2"])?;
+    let mut left = held;
+    let is_empty = async || {
+        left = files(&cluster, &["dc-a-2"]).unwrap_or_else(|_| left.clone());
+        left.is_empty()
+    };
+    wait_until("the drained node being empty", SETTLED, is_empty).await.with_context(|| format!("{left:?}"))?;
+    read_all(&cluster, "dc-a-2", &written).await
 }
 
 /// What differs less than this is balanced.
@@ -308,13 +364,13 @@ fn is_balanced(cluster: &Cluster, names: &[&str], size: &Size) -> Result<bool> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_datacenter_grows_and_shrinks_while_clients_work() -> Result<()> {
-    let size = if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { FULL } else { SMALL };
+    let size = size();
     let mut cluster = prepare(2, &size)?;
     cluster.run().await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     wait_for_map(&cluster, "dc-a-1").await?;
     write_large_objects(&cluster, &size).await?;
-    let clients = Clients::start(&cluster, &["dc-a-1", "dc-a-2", "dc-a-3"]);
+    let clients = Clients::start(&cluster, &["dc-a-1", "dc-a-2", "dc-a-3"], &size);
     clients.write_more(150).await?;
     for name in ["dc-a-4", "dc-a-5"] {
         run(&cluster, &["node", "add", name])?;
@@ -335,7 +391,11 @@ async fn a_datacenter_grows_and_shrinks_while_clients_work() -> Result<()> {
     let refused = cluster.cli(&["node", "remove", "dc-a-3", "--dry-run"])?;
     ensure!(refused.status.success(), "two nodes meet the code: {}", String::from_utf8_lossy(&refused.stderr));
     clients.write_more(40).await?;
+    let counts = Arc::clone(&clients.counts);
     let written = clients.end().await?;
+    eprintln!("{counts:?}");
+    let failed = counts.failed_puts.load(Ordering::Relaxed) + counts.failed_gets.load(Ordering::Relaxed);
+    ensure!(failed == 0 || !size.is_strict, "{failed} requests failed");
     wait_for_repair(&cluster, "dc-a-1").await?;
     let balanced = async || is_balanced(&cluster, &all[..3], &size).unwrap_or(false);
     wait_until("three nodes holding as much each", SETTLED, balanced).await?;

@@ -401,6 +401,7 @@ async fn an_open_volume_whose_second_copy_is_gone_is_sealed_shown_and_copied() -
         found.is_some_and(|volume| volume["sealed"] == true && volume["without"] == serde_json::json!([copy]))
     })
     .await?;
+    ensure!(cluster.cli_at(&primary, &["status"])?.status.code() == Some(1), "scripts must notice the missing copy");
     repair(&cluster, "resume")?;
     wait_until("a second copy of everything", MISSED, async || {
         listed(&cluster).await.is_ok_and(|short| short.is_empty())

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::Method;
-use meridian_tests::{Cluster, ClusterOptions, S3, Shape, set_timing, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, S3, Shape, set_timing, volumes, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -176,6 +176,7 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
     for round in 0..ROUNDS {
         first_write(&cluster, [replaced, intact][round % 2], 20 + 12 * round).await?;
     }
+    let issued = volumes(&cluster, intact)?;
     cluster.kill(replaced)?;
     cluster.kill(intact)?;
     std::fs::remove_dir_all(cluster.node_directory(replaced).join("data"))?;
@@ -199,6 +200,11 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
         let is_whole = async || read(&cluster, node, 0..OBJECTS).await.is_ok();
         wait_until("every acknowledged object", SETTLED, is_whole).await?;
     }
+    // An id that the registry has forgotten would be issued again.
+    let known = volumes(&cluster, behind)?;
+    let is_known = |volume: &Value| known.iter().any(|it| it["volume"] == volume["volume"]);
+    let mut used = issued.iter().filter(|volume| volume["committed"].as_u64() > Some(64)); // more than a header
+    ensure!(used.all(is_known), "{issued:?} before, and {known:?} now");
     write(&cluster, &[behind, intact], OBJECTS..OBJECTS + 20).await?;
     read(&cluster, behind, 0..OBJECTS + 20).await
 }
@@ -335,7 +341,7 @@ async fn three_datacenters_of_three_nodes_replicate_to_each_other() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_are_listed_and_drained_ones_receive_no_new_mirrors() -> Result<()> {
+async fn nodes_are_listed_and_marked_as_draining() -> Result<()> {
     let cluster = Cluster::start(ClusterOptions { racks: 2, ..options() }).await?;
     let nodes = |node: &str| -> Result<Value> {
         Ok(serde_json::from_slice(&cluster.cli_at(node, &["node", "list", "--json"])?.stdout)?)

@@ -34,9 +34,9 @@ pub struct RepairNode {
     pub standing: Standing,
     /// It will never return.
     pub lost: bool,
-    /// It takes nothing new, and what it has is moved.
+    /// It takes nothing new, and what it has is moved. Its open volumes end if other nodes can take new ones.
     pub draining: bool,
-    /// It is to be removed: mirrors move too, and open volumes end, so that nothing is left there.
+    /// It is to be removed: it drains, and its open volumes end in any case.
     pub leaving: bool,
     /// What replicas may take of its disk.
     pub free_bytes: u64,
@@ -222,11 +222,7 @@ impl<'a> Planner<'a> {
             let is_missed = self.standing(*primary) >= Standing::Missed;
             match volume.stage {
                 RepairStage::Sealed { .. } => false,
-                RepairStage::Creating | RepairStage::Open
-                    if volume.replicas.iter().any(|node| self.is_leaving(*node)) =>
-                {
-                    true
-                }
+                RepairStage::Creating | RepairStage::Open if self.is_to_be_vacated(volume) => true,
                 RepairStage::Creating => is_missed,
                 // No other node has its bytes: it waits for its node, unless that will never return
                 // (`lost-node-seals`).
@@ -239,6 +235,15 @@ impl<'a> Planner<'a> {
             }
         };
         self.state.volumes.iter().filter(is_due).map(|volume| RepairStep::Seal { volume: volume.volume })
+    }
+
+    /// Whether an open volume ends because one of its nodes is emptied. A drain alone must not stop the writes.
+    fn is_to_be_vacated(&self, volume: &RepairVolume) -> bool {
+        let has_other_place = || {
+            let usable = self.state.nodes.iter().filter(|(id, node)| node.free_bytes > 0 && self.takes_copies(**id));
+            self.full_set(volume.code, &[], &usable.map(|(id, _)| *id).collect::<Vec<_>>()).is_some()
+        };
+        volume.replicas.iter().any(|node| self.is_leaving(*node) || (self.is_draining(*node) && has_other_place()))
     }
 
     fn cancels(&self) -> impl Iterator<Item = RepairStep> {
@@ -264,13 +269,12 @@ impl<'a> Planner<'a> {
         let mut steps = Vec::new();
         for mirror in &self.state.mirrors {
             let RepairMirror { volume, node: from, stage } = *mirror;
+            let is_emptied = self.is_draining(from) || self.is_leaving(from);
             let is_due = match stage {
                 // New bytes wait for it.
-                MirrorStage::Growing { .. } => self.standing(from) >= Standing::Silent || self.is_leaving(from),
+                MirrorStage::Growing { .. } => self.standing(from) >= Standing::Silent || is_emptied,
                 MirrorStage::Whole | MirrorStage::FetchedAgain if self.state.awaits_node => false,
-                MirrorStage::Whole | MirrorStage::FetchedAgain => {
-                    self.standing(from) == Standing::Gone || self.is_leaving(from)
-                }
+                MirrorStage::Whole | MirrorStage::FetchedAgain => self.standing(from) == Standing::Gone || is_emptied,
             };
             // A node that is back has all of it already. One that was there all the time gave it away to even out the
             // nodes.

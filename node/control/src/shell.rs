@@ -453,7 +453,7 @@ impl Control {
         }
     }
 
-    /// Whether a node takes further volumes and mirrors. What it holds is moved, but for its mirrors.
+    /// Whether a node takes further volumes and mirrors. What it holds is moved.
     ///
     /// # Errors
     /// `NoSuchNode`, and as any command; it may be repeated after any.

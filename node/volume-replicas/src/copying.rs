@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_types::{FileGeneration, NodeId, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, NEEDLE_SPAN_MAX, VolumeError, decode_deletes};
+use tokio::time::Instant;
 
 use crate::call::Verb;
 use crate::directory::{Placement, Stage};
@@ -106,13 +107,16 @@ impl Inner {
             let Some(source) = sources.peek().copied() else {
                 return Err(ReplicaError::Unreadable { volume, reason: reasons.join("; ") });
             };
-            let size = (length - offset).min(PIECE_SIZE_MAX as u64);
+            let (size, began) = ((length - offset).min(PIECE_SIZE_MAX as u64), Instant::now());
             let progress = match self.piece(source, placement, offset, size).await {
                 Ok(bytes) => self.volumes.fill(volume, generation, offset, bytes).await.map_err(|e| e.to_string()),
                 Err(reason) => Err(reason),
             };
             match progress {
-                Ok(end) if end > offset => offset = end,
+                Ok(end) if end > offset => {
+                    offset = end;
+                    self.copy_pace.pause(began).await;
+                }
                 Ok(_) => {
                     reasons.push(format!("{source:?} has no more than {offset} bytes"));
                     sources.next();

@@ -12,6 +12,7 @@
 
 mod call;
 mod client;
+mod copy_pace;
 mod copying;
 mod deleting;
 mod directory;

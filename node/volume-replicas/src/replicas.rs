@@ -18,9 +18,11 @@ use meridian_wire::LocalNode;
 use meridian_wire::tls::Identity;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::MirrorReader;
 use crate::call::{AppendedResponse, Verb};
+use crate::copy_pace::CopyPace;
 use crate::directory::{Placement, ReplicaDirectory, Stage};
 use crate::error::{PeerError, Refusal, ReplicaError};
 use crate::known_writes::KnownWrites;
@@ -87,6 +89,7 @@ pub(crate) struct Inner {
     pub(crate) bodies: Arc<Semaphore>,
     pub(crate) mirrors: OnceLock<Arc<dyn MirrorReader>>,
     pub(crate) known_writes: KnownWrites,
+    pub(crate) copy_pace: CopyPace,
 }
 
 impl Replicas {
@@ -105,6 +108,7 @@ impl Replicas {
                 bodies,
                 mirrors: OnceLock::new(),
                 known_writes: KnownWrites::default(),
+                copy_pace: CopyPace::default(),
             }),
         }
     }
@@ -127,7 +131,7 @@ impl Replicas {
         cookie: Cookie,
         data: Bytes,
     ) -> Result<Appended, ReplicaError> {
-        let unknown = self.inner.known_writes.append(volume);
+        let (unknown, began) = (self.inner.known_writes.append(volume), Instant::now());
         let appended = match self.inner.volumes.role(volume) {
             Some(ReplicaRole::Sole) => self.inner.volumes.append(volume, key, cookie, data).await?,
             Some(ReplicaRole::Primary) => self.inner.primary(volume)?.append(key, cookie, data).await?,
@@ -137,6 +141,7 @@ impl Replicas {
             }
         };
         unknown.ended();
+        self.inner.copy_pace.appended(began);
         Ok(appended)
     }
 

@@ -112,6 +112,10 @@ fn a_node_that_leaves_keeps_nothing() {
     let copy = RepairStep::Copy { volume: copied, replaces: NodeId(1), to, primary: NodeId(2) };
     let seal = RepairStep::Seal { volume: volume(2, 1) };
     assert_eq!(plan_repair(&state, BUDGET), [seal, moved(1, 2), moved(2, 3), copy]);
+    state.nodes.get_mut(&NodeId(1)).unwrap().leaving = false;
+    assert_eq!(plan_repair(&state, BUDGET), [seal, moved(1, 2), moved(2, 3), copy], "nor does a drained one");
+    state.volumes[1] = RepairVolume { stage: RepairStage::Open, ..sealed(2, "002", &[1, 2, 3]) };
+    assert_eq!(plan_repair(&state, BUDGET), [moved(1, 2), moved(2, 3), copy], "unless writes would have no volume");
 }
 
 #[test]
@@ -311,7 +315,7 @@ proptest! {
         }
         for mirror in &datacenter.state.mirrors {
             let is_stuck = !datacenter.state.nodes.keys().any(|node| planner.takes_copies(*node));
-            let stays = planner.standing(mirror.node) < Standing::Gone && !planner.is_leaving(mirror.node);
+            let stays = planner.standing(mirror.node) < Standing::Gone && !planner.is_draining(mirror.node);
             prop_assert!(stays || is_stuck, "{mirror:?}");
         }
     }

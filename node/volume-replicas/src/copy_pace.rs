@@ -1,0 +1,118 @@
+//! Slows the copies of repair while they delay clients.
+//!
+//! The appends of this node show what clients see: they use the same disks and links as the copies. While no copy runs,
+//! their latency is the reference. When it is clearly higher during copies, each piece is followed by a pause.
+//!
+//! Invariants: copies do not pause on a node without clients; they keep at least a fifth of the time.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// A pause takes at most this many times as long as the piece before it ...
+const PAUSE_FACTOR_MAX: u32 = 4;
+/// ... and at most this long: a source that did not respond says nothing about the load.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Clients count as delayed above twice their usual latency plus this.
+const DELAY_ALLOWED: Duration = Duration::from_millis(2);
+/// The usual latency is a moving average over about this many appends.
+const USUAL_APPENDS: u32 = 64;
+/// Appends within this time after a piece, and its pause, may have been delayed by it.
+const COPYING_FOR: Duration = Duration::from_secs(2);
+
+/// Shared by all copies to one node.
+#[derive(Default)]
+pub(crate) struct CopyPace(Mutex<Pace>);
+
+impl CopyPace {
+    /// Notes an append that began at this time and has just succeeded.
+    pub(crate) fn appended(&self, began: Instant) {
+        let now = Instant::now();
+        self.0.lock().appended(now, now - began);
+    }
+
+    /// Waits until a copy may go on after a piece that began at this time.
+    pub(crate) async fn pause(&self, began: Instant) {
+        let now = Instant::now();
+        let until = self.0.lock().copied(now, now - began);
+        if until > now {
+            tokio::time::sleep_until(until).await;
+        }
+    }
+}
+
+/// The decisions, without a clock.
+#[derive(Default)]
+struct Pace {
+    usual: Option<Duration>,
+    /// The latencies of the appends since the last piece, and their number.
+    recent: (Duration, u32),
+    factor: u32,
+    /// The end of the last pause. The pauses of concurrent copies follow each other.
+    free_at: Option<Instant>,
+}
+
+impl Pace {
+    fn appended(&mut self, now: Instant, latency: Duration) {
+        if self.free_at.is_some_and(|free_at| now < free_at + COPYING_FOR) {
+            self.recent = (self.recent.0 + latency, self.recent.1 + 1);
+            return;
+        }
+        let usual = self.usual.unwrap_or(latency);
+        self.usual = Some((usual * (USUAL_APPENDS - 1) + latency) / USUAL_APPENDS);
+        (self.recent, self.factor) = Default::default();
+    }
+
+    /// Returns when the copy may go on.
+    fn copied(&mut self, now: Instant, took: Duration) -> Instant {
+        let (sum, count) = std::mem::take(&mut self.recent);
+        let latencies = sum.checked_div(count).zip(self.usual);
+        let is_delayed = latencies.is_some_and(|(recent, usual)| recent > 2 * usual + DELAY_ALLOWED);
+        self.factor = if is_delayed { (2 * self.factor).clamp(1, PAUSE_FACTOR_MAX) } else { self.factor / 2 };
+        let free_at = self.free_at.map_or(now, |free_at| free_at.max(now)) + (took * self.factor).min(PAUSE_MAX);
+        self.free_at = Some(free_at);
+        free_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// The pauses after pieces of 100 ms, in ms. During each piece clients append with the given latency, if any.
+    fn pauses_ms(latencies_ms: &[Option<u32>]) -> Vec<u128> {
+        let (mut pace, mut now) = (Pace::default(), Instant::now());
+        (0..100).for_each(|_| pace.appended(now, 3 * MS));
+        pace.copied(now, 100 * MS);
+        let pause = |latency_ms: &Option<u32>| {
+            now += 100 * MS;
+            latency_ms.iter().for_each(|ms| pace.appended(now, *ms * MS));
+            let pause = pace.copied(now, 100 * MS) - now;
+            now += pause;
+            pause.as_millis()
+        };
+        latencies_ms.iter().map(pause).collect()
+    }
+
+    #[test]
+    fn copies_pause_only_while_clients_are_delayed() {
+        assert_eq!(pauses_ms(&[None, Some(3), Some(8), None]), [0; 4]);
+        let (slow, usual) = (Some(30), Some(3));
+        assert_eq!(pauses_ms(&[slow, slow, slow, slow, usual, usual, None]), [100, 200, 400, 400, 200, 100, 0]);
+    }
+
+    #[test]
+    fn the_usual_latency_follows_the_load_between_copies() {
+        let (mut pace, start) = (Pace::default(), Instant::now());
+        pace.appended(start, MS);
+        pace.copied(start, 100 * MS);
+        let later = start + 2 * COPYING_FOR;
+        (0..1000).for_each(|_| pace.appended(later, 50 * MS));
+        pace.copied(later, 100 * MS);
+        pace.appended(later, 60 * MS);
+        assert_eq!(pace.copied(later, 100 * MS), later);
+    }
+}
