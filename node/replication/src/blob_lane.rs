@@ -25,7 +25,6 @@ use meridian_wire::{call, fields};
 use tokio::task::JoinSet;
 
 use crate::driver::Inner;
-use crate::error::reason_of;
 use crate::link_limits::Backoff;
 use crate::mirror_fetch::{MirrorFetch, Reached, Targets};
 use crate::relay::{MirrorRelay, RELAY_WAIT, Way};
@@ -152,7 +151,7 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
                     source.choice.lock().relay_failed(inner.monotonic_ms(), via.id());
                 }
                 known_version = 0; // versions of an earlier start of the source are meaningless
-                reason_of(&status)
+                via.reason_of(link.node, &status)
             }
         };
         sealed = SealedVolumes::default();

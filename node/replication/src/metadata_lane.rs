@@ -34,7 +34,6 @@ use meridian_wire::{call, fields, is_forgotten, unpack_entries};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::driver::Inner;
-use crate::error::reason_of;
 use crate::relay::{RELAY_WAIT, Way};
 use crate::service::name_of;
 use crate::sources::{ClockOffset, LaneState, Source};
@@ -355,7 +354,7 @@ impl MetadataLane {
             tracing::error!(source = %via.peer.name, "this node was removed from its datacenter: stop it");
             self.inner.clock.forbid();
         }
-        let reason = reason_of(status);
+        let reason = via.reason_of(node, status);
         self.source.update(|facts| {
             facts.metadata_lane = LaneState::Failing { reason: reason.clone() };
             facts.through = None;
@@ -467,7 +466,7 @@ async fn greet(inner: &Inner, source: &Source) -> Greeting {
                 inner.refuse_as_forgotten();
             }
             source.failed(link.node);
-            Greeting::Silent { reason: reason_of(&status) }
+            Greeting::Silent { reason: source.reason_of(link.node, &status) }
         }
     }
 }

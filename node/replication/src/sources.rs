@@ -306,6 +306,12 @@ impl Source {
         self.nodes().links.iter().find(|link| link.node == node).map(|link| link.peer.name.to_string())
     }
 
+    /// Why a call to one of its nodes failed. A node calls itself `this node`, which is unclear in a status.
+    pub fn reason_of(&self, node: NodeId, status: &tonic::Status) -> String {
+        let reason = crate::error::reason_of(status);
+        self.node_name(node).map_or_else(|| reason.clone(), |name| reason.replace("this node", &name))
+    }
+
     /// The preferred node, or another one while that one is failing; `prefer_another` changes the preference.
     pub fn link(&self) -> Arc<Link> {
         let mut links = self.links_in_turn().into_iter();

@@ -275,6 +275,12 @@ impl Replication {
         self.screen(&reports)
     }
 
+    /// The names of the datacenters none of whose nodes responds to this one. It sends no request.
+    pub fn unreachable_datacenters(&self) -> Vec<String> {
+        let sources = self.inner.sources.all();
+        sources.iter().filter(|source| source.is_silent()).map(|source| source.peer.name.to_string()).collect()
+    }
+
     pub(crate) fn name_of(&self, id: DatacenterId) -> String {
         let inner = &self.inner;
         inner

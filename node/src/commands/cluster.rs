@@ -157,7 +157,12 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     }
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let missing: Vec<String> = status["missing"].as_array().into_iter().flatten().map(&text).collect();
-    let state = if ready { "READY".to_owned() } else { format!("NOT READY: {}", missing.join("; ")) };
+    let mut state = if ready { "READY".to_owned() } else { format!("NOT READY: {}", missing.join("; ")) };
+    let unreachable: Vec<String> =
+        status["unreachable_datacenters"].as_array().into_iter().flatten().map(&text).collect();
+    if !unreachable.is_empty() {
+        state += &format!("; can't reach {}: see `meridian replication status`", unreachable.join(" and "));
+    }
     say(format!("cluster {}   datacenter {}   {state}\n", text(&status["cluster"]), text(&status["datacenter"])))?;
     print_rows(&status["nodes"], &["NODE", "RACK", "S3", "REST", "BOOTS", "GOSSIP", "FREE"], |row| {
         let mut cells =

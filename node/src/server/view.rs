@@ -237,6 +237,7 @@ impl NodeView for View {
             "short_volumes": short_volumes,
             "verification": verification,
             "rebuilds": self.replication.rebuilds(),
+            "unreachable_datacenters": self.replication.unreachable_datacenters(),
             "stable": self.replication.stable(),
             "feature_level": self.control.feature_level().0,
             "log_feature_level": self.replication.log_feature_level().0,
