@@ -60,6 +60,12 @@ pub enum ImportCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Give the buckets that were imported from MinIO the quotas that they had there. Run this after the cut-over.
+    Quotas {
+        /// The file that `mc admin cluster bucket export` has written.
+        #[arg(value_name = "FILE")]
+        export: PathBuf,
+    },
 }
 
 /// Another S3 store.

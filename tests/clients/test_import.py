@@ -3,7 +3,11 @@ once from conda-forge with micromamba; where neither is possible, the tests are 
 
 FULL=1 imports 50,000 objects, and compares the speed with that of rclone."""
 
+import contextlib
+import datetime
 import hashlib
+import http.client
+import itertools
 import json
 import os
 import shutil
@@ -13,6 +17,7 @@ import time
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import boto3
 import pytest
@@ -119,6 +124,84 @@ def all_objects(client, bucket):
     return {one["Key"]: (date(one), one["ETag"], one["Size"]) for page in pages for one in page["Contents"]}
 
 
+def settings_of(client, versioned, locked):
+    return {
+        "policy": json.loads(client.get_bucket_policy(Bucket=versioned)["Policy"]),
+        "tags": client.get_bucket_tagging(Bucket=versioned)["TagSet"],
+        "lifecycle": client.get_bucket_lifecycle_configuration(Bucket=versioned)["Rules"],
+        "versioning": client.get_bucket_versioning(Bucket=versioned)["Status"],
+        "lock": client.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"],
+    }
+
+
+def put_all(client, bucket, objects):
+    def put(key):
+        client.put_object(Bucket=bucket, Key=key, Body=objects[key], ContentType="text/x", Metadata={"foo": "bar"})
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(put, objects))
+
+
+def assert_moved(client, bucket, listed, objects, written):
+    """Compares a bucket with its listing at the old store, with the `objects` of `put_all`, and with what clients wrote."""
+    here = all_objects(client, bucket)
+    assert set(here) == set(listed) | set(written)
+    assert not [key for key in listed if key not in written and here[key] != listed[key]], "dates, ETags and sizes"
+    links = {key: client.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}) for key in objects | written}
+    # Without boto3, which would take most of the time.
+    with contextlib.closing(http.client.HTTPConnection(urlsplit(client.meta.endpoint_url).netloc, timeout=60)) as connection:
+        for key, content in (objects | written).items():
+            connection.request("GET", "{0.path}?{0.query}".format(urlsplit(links[key])))
+            found = connection.getresponse()
+            assert found.read() == content, key
+            assert key in written or (found.getheader("content-type"), found.getheader("x-amz-meta-foo")) == ("text/x", "bar")
+
+
+class Clients:
+    """Eight clients that read `objects` and write keys of their own all the time."""
+
+    def __init__(self, s3, bucket, objects):
+        self.s3, self.bucket, self.objects = s3, bucket, [item for item in objects.items() if len(item[1]) < MIB]
+        self.failures, self.written, self.stop = [], {}, threading.Event()
+        self.used = [None] * 8
+        self.threads = [threading.Thread(target=self.work, args=(worker,)) for worker in range(8)]
+
+    def work(self, worker):
+        for turn in itertools.takewhile(lambda _: not self.stop.is_set(), itertools.count()):
+            s3, (key, content) = self.s3, self.objects[(turn * 8 + worker) * 7919 % len(self.objects)]
+            try:
+                assert s3.get_object(Bucket=self.bucket, Key=key)["Body"].read() == content, key
+                key, content = f"written/{worker}/{turn % 20}", f"{worker} {turn}".encode()
+                s3.put_object(Bucket=self.bucket, Key=key, Body=content)
+                self.written[key] = content
+                assert s3.get_object(Bucket=self.bucket, Key=key)["Body"].read() == content, key
+            except Exception as error:
+                self.failures.append(repr(error))
+                return
+            self.used[worker] = s3
+
+    def switch(self, s3):
+        """Returns when every client has used this store."""
+        self.s3, self.used = s3, [None] * 8
+        while any(used is not s3 for used in self.used) and not self.failures:
+            time.sleep(0.05)
+
+
+@contextlib.contextmanager
+def working_clients(s3, bucket, objects):
+    """No request may fail. The clients go on for one more round after the block."""
+    clients = Clients(s3, bucket, objects)
+    [thread.start() for thread in clients.threads]
+    try:
+        clients.switch(s3)
+        yield clients
+        clients.switch(clients.s3)
+    finally:
+        clients.stop.set()
+        [thread.join() for thread in clients.threads]
+    assert not clients.failures, clients.failures[:3]
+
+
 @pytest.fixture
 def minio(tmp_path):
     port = free_ports()
@@ -139,8 +222,16 @@ def test_clients_of_minio_move_with_their_keys_and_all_versions(cluster, minio, 
     root.create_bucket(Bucket=locked, ObjectLockEnabledForBucket=True)
     root.put_object(Bucket=versioned, Key="before", Body=b"null version")
     root.put_bucket_versioning(Bucket=versioned, VersioningConfiguration={"Status": "Enabled"})
-    for number in range(OBJECTS):
-        root.put_object(Bucket=plain, Key=f"d{number % 7}/{number}", Body=f"{number}".encode() * 100)
+    objects = {f"d{number % 7}/{number}": f"{number}".encode() * 100 for number in range(OBJECTS)}
+    put_all(root, plain, objects)
+    readable = {"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": ["s3:GetObject"], "Resource": [f"arn:aws:s3:::{versioned}/public/*"]}
+    root.put_bucket_policy(Bucket=versioned, Policy=json.dumps({"Version": "2012-10-17", "Statement": [readable]}))
+    root.put_bucket_tagging(Bucket=versioned, Tagging={"TagSet": [{"Key": "team", "Value": "x"}]})
+    rule = {"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 30}}
+    root.put_bucket_lifecycle_configuration(Bucket=versioned, LifecycleConfiguration={"Rules": [rule]})
+    until = datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0) + datetime.timedelta(days=1)
+    root.put_object(Bucket=locked, Key="retained", Body=b"x", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=until)
+    checksum = root.put_object(Bucket=versioned, Key="summed", Body=b"x", ChecksumAlgorithm="SHA256")["ChecksumSHA256"]
     for number in range(5):
         root.put_object(Bucket=versioned, Key="k", Body=f"{number}".encode(), Metadata={"n": str(number)}, Tagging=f"n={number}")
     root.delete_object(Bucket=versioned, Key="k")
@@ -165,55 +256,43 @@ def test_clients_of_minio_move_with_their_keys_and_all_versions(cluster, minio, 
     mc("admin", "user", "add", "old", *user)
     mc("admin", "policy", "create", "old", f"p-{plain}", policy)
     mc("admin", "policy", "attach", "old", f"p-{plain}", "--user", user[0])
+    member = (fresh_name(), "member-secret")
+    mc("admin", "user", "add", "old", *member)
+    mc("admin", "group", "add", "old", f"g-{plain}", member[0])
+    mc("admin", "policy", "attach", "old", f"p-{plain}", "--group", f"g-{plain}")
     mc("admin", "cluster", "iam", "export", "old")
     export = next(tmp_path.glob("*iam-info.zip"))
     assert "iam-assets/users.json" in zipfile.ZipFile(export).namelist()
 
-    # Clients read and write all the time, and change the store in the middle.
-    clients = {"now": minio.client(user)}
-    failures, written, stop = [], {}, threading.Event()
+    mc("quota", "set", f"old/{plain}", "--size", "1GiB")
+    mc("admin", "cluster", "bucket", "export", "old")
+    settings = settings_of(root, versioned, locked)
 
-    def work(worker):
-        turn = 0
-        while not stop.is_set():
-            turn += 1
-            s3, number = clients["now"], (turn * 8 + worker) % OBJECTS
-            try:
-                body = s3.get_object(Bucket=plain, Key=f"d{number % 7}/{number}")["Body"].read()
-                assert body == f"{number}".encode() * 100, body[:50]
-                key, text = f"written/{worker}/{turn % 20}", f"{worker} {turn}".encode()
-                s3.put_object(Bucket=plain, Key=key, Body=text)
-                written[key] = text
-                assert s3.get_object(Bucket=plain, Key=key)["Body"].read() == text
-            except Exception as error:
-                failures.append(repr(error))
-                return
-
-    workers = [threading.Thread(target=work, args=(worker,)) for worker in range(8)]
-    [worker.start() for worker in workers]
     name = fresh_name()
-    try:
+    with working_clients(minio.client(user), plain, objects) as clients:
         command(cluster, "users", str(export))
         started = time.monotonic()
         start(cluster, minio, name, plain, versioned, locked)
-        clients["now"] = client_of(cluster, user)
+        clients.switch(client_of(cluster, user))
         wait_for(cluster, name, "following")
         print(f"{OBJECTS} objects in {time.monotonic() - started:.1f} s")
-    finally:
-        stop.set()
-        [worker.join() for worker in workers]
-    assert not failures, failures[:3]
-
-    old = {bucket: all_versions(root, bucket) for bucket in (versioned, locked)}
-    assert command(cluster, "cut-over", name)["state"] == "finished"
-    minio.stop()
+        old = {bucket: all_versions(root, bucket) for bucket in (versioned, locked)}
+        listed = all_objects(root, plain)
+        assert command(cluster, "cut-over", name)["state"] == "finished"
+        minio.stop()
+    assert command(cluster, "quotas", str(tmp_path / "old-bucket-metadata.zip"))["quotas"] == {plain: 1 << 30}
+    assert json.loads(cluster.cli("bucket", "show", plain, "--json"))["quota"]["bytes"] == 1 << 30
     cluster.settle()
     for datacenter in cluster.datacenters:
         admin = client_of(cluster, cluster.admin, datacenter)
         for bucket, versions in old.items():
             assert all_versions(admin, bucket) == versions, "ids, dates, ETags and sizes of all versions"
         found = client_of(cluster, user, datacenter)
-        assert all(found.get_object(Bucket=plain, Key=key)["Body"].read() == text for key, text in written.items())
+        assert_moved(found, plain, listed, objects, clients.written)
+        assert client_of(cluster, member, datacenter).head_object(Bucket=plain, Key="parts"), "the policy of its group"
+        assert settings_of(admin, versioned, locked) == settings
+        assert admin.get_object_retention(Bucket=locked, Key="retained")["Retention"] == {"Mode": "GOVERNANCE", "RetainUntilDate": until}
+        assert admin.head_object(Bucket=versioned, Key="summed", ChecksumMode="ENABLED")["ChecksumSHA256"] == checksum
         parts = found.get_object(Bucket=plain, Key="parts")
         assert parts["ETag"].endswith('-3"') and hashlib.md5(parts["Body"].read()).digest() == hashlib.md5(
             b"\1" * 6 * MIB + b"\2" * 5 * MIB + b"\3" * 5).digest()
@@ -254,17 +333,12 @@ def test_an_import_is_nearly_as_fast_as_rclone(cluster, minio):
 
 
 def move(cluster, store, bucket):
-    """Imports a bucket without versions, and compares every object, and the bytes of some hundreds of them."""
+    """Imports a bucket without versions while clients switch, and compares every object."""
     source = store.client()
     objects = {f"d/{number:05}": f"{number}".encode() * 50 for number in range(OBJECTS)}
     objects["sp ace+ü%41"], objects["large"] = b"x", os.urandom(20 * MIB)
-
-    def put(key):
-        source.put_object(Bucket=bucket, Key=key, Body=objects[key], ContentType="text/x", Metadata={"foo": "bar"})
-
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(put, objects))
-    upload = source.create_multipart_upload(Bucket=bucket, Key="parts")["UploadId"]
+    put_all(source, bucket, objects)
+    upload = source.create_multipart_upload(Bucket=bucket, Key="parts", ContentType="text/x", Metadata={"foo": "bar"})["UploadId"]
     parts = []
     for number in (1, 2):
         body = bytes([number]) * 5 * MIB
@@ -272,22 +346,19 @@ def move(cluster, store, bucket):
         objects["parts"] = objects.get("parts", b"") + body
     source.complete_multipart_upload(Bucket=bucket, Key="parts", UploadId=upload, MultipartUpload={"Parts": parts})
     name = fresh_name()
-    start(cluster, store, name, bucket)
-    admin = client_of(cluster, cluster.admin)
-    assert admin.get_object(Bucket=bucket, Key="large")["Body"].read() == objects["large"], "before it has arrived"
-    wait_for(cluster, name, "following")
-    listed = all_objects(source, bucket)
-    assert set(listed) == set(objects)
-    assert command(cluster, "cut-over", name)["state"] == "finished"
-    store.stop()
+    with working_clients(source, bucket, objects) as clients:
+        start(cluster, store, name, bucket)
+        admin = client_of(cluster, cluster.admin)
+        assert admin.get_object(Bucket=bucket, Key="large")["Body"].read() == objects["large"], "before it has arrived"
+        clients.switch(admin)
+        wait_for(cluster, name, "following")
+        listed = all_objects(source, bucket)
+        assert set(objects) <= set(listed)
+        assert command(cluster, "cut-over", name)["state"] == "finished"
+        store.stop()
     cluster.settle()
     for datacenter in cluster.datacenters:
-        here = client_of(cluster, cluster.admin, datacenter)
-        assert all_objects(here, bucket) == listed
-        for key in list(objects)[:: 1 + OBJECTS // 500] + ["large", "parts"]:
-            found = here.get_object(Bucket=bucket, Key=key)
-            assert found["Body"].read() == objects[key], key
-            assert key == "parts" or (found["ContentType"], found["Metadata"]) == ("text/x", {"foo": "bar"})
+        assert_moved(client_of(cluster, cluster.admin, datacenter), bucket, listed, objects, clients.written)
 
 
 def test_a_bucket_of_seaweedfs_moves(cluster, tmp_path):

@@ -15,6 +15,7 @@ use serde_json::Value;
 const SOON: Duration = Duration::from_secs(120);
 const OBJECTS: usize = 60;
 const NAME: &str = "old";
+const ENABLED: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
 
 fn json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
     let output = cluster.cli(&[words, &["--json"]].concat())?;
@@ -76,8 +77,7 @@ async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
     let headers = [("content-type", "text/x"), ("x-amz-meta-colour", "red"), ("x-amz-tagging", "a=1&b=2")];
     there.call(Method::PUT, "/plain/tagged", &headers, "tagged").await?.ok()?;
     there.create_bucket("versioned").await?;
-    let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
-    there.call(Method::PUT, "/versioned?versioning", &[], enabled).await?.ok()?;
+    there.call(Method::PUT, "/versioned?versioning", &[], ENABLED).await?.ok()?;
     let tagging = "<Tagging><TagSet><Tag><Key>team</Key><Value>x</Value></Tag></TagSet></Tagging>";
     there.call(Method::PUT, "/versioned?tagging", &[], tagging).await?.ok()?;
     for text in ["one", "two", "three"] {
@@ -156,6 +156,47 @@ async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn changes_are_written_back_after_a_pause_and_emptied_folders_are_not_listed() -> Result<()> {
+    let options = || ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) };
+    let (old, new) = (Cluster::start(options()).await?, Cluster::start(options()).await?);
+    let (there, here) = (old.s3("dc-a"), new.s3("dc-a"));
+    there.create_bucket("plain").await?;
+    for key in ["emptied/a", "emptied/deep/b", "half/a", "replaced"] {
+        there.put("plain", key, "old").await?;
+    }
+    let (endpoint, keys) = (there.endpoint().to_owned(), old.keys());
+    wait_until_imports_are_known(&new).await?;
+    json(&new, &source_words(&["import", "start", NAME, "--write-back"], &endpoint, keys))?;
+    wait_for_state(&new, &["following"]).await?;
+    json(&new, &["import", "pause", NAME])?;
+    wait_for_state(&new, &["paused"]).await?;
+
+    there.put("plain", "half/b", "only there").await?;
+    for key in ["emptied/a", "emptied/deep/b", "half/a"] {
+        here.delete("plain", key).await?;
+    }
+    here.put("plain", "replaced", "new").await?;
+    here.put("plain", "added", "new").await?;
+    let listed = here.call(Method::GET, "/plain?delimiter=%2F&list-type=2", &[], Bytes::new()).await?.ok()?;
+    assert!(listed.text().contains("half/") && !listed.text().contains("emptied/"), "{}", listed.text());
+
+    json(&new, &["import", "resume", NAME])?;
+    let is_written_back = async || {
+        let listed = (here.list("plain", "").await.ok(), there.list("plain", "").await.ok());
+        listed.0.as_ref().is_some_and(|keys| keys.len() == 3) && listed.0 == listed.1
+    };
+    wait_until("the changes in the old store", SOON, is_written_back).await?;
+    json(&new, &["import", "cut-over", NAME])?;
+    for s3 in [&here, &there] {
+        for (key, content) in [("added", "new"), ("half/b", "only there"), ("replaced", "new")] {
+            assert_eq!(get(s3, "plain", key).await?.ok()?.text(), content, "{key}");
+        }
+        assert_eq!(s3.list("plain", "").await?.len(), 3);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()> {
     const SIZE: usize = 256 << 10;
     let old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
@@ -163,6 +204,7 @@ async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()>
     let mut new = Cluster::start(options).await?;
     let there = old.s3("dc-a");
     there.create_bucket("large").await?;
+    there.call(Method::PUT, "/large?versioning", &[], ENABLED).await?.ok()?; // so that a second copy would be listed
     for number in 0..OBJECTS {
         there.put("large", &format!("{number:03}"), vec![number as u8; SIZE]).await?;
     }
@@ -187,7 +229,7 @@ async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()>
     let ended = json(&new, &["import", "cut-over", NAME])?;
     assert_eq!(ended["errors"], 0, "{ended:#}");
     let here = new.s3("dc-a");
-    assert_eq!(here.list("large", "").await?, there.list("large", "").await?);
+    assert_eq!(versions(&here, "large").await?, versions(&there, "large").await?, "nothing lost, nothing twice");
     for number in 0..OBJECTS {
         let found = here.get("large", &format!("{number:03}")).await?.context("an object")?;
         assert!(found.len() == SIZE && found.iter().all(|byte| *byte == number as u8), "{number}");

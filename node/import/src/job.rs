@@ -9,7 +9,7 @@
 //! source may also be a broken one, and once that was exceeded, only after an operator's decision; there is always one
 //! effect that returns an event, except when the machine has ended.
 
-use crate::link::{ImportLink, ImportProgress};
+use crate::link::{Amount, ImportLink, ImportProgress};
 use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
 
 /// The pause between two passes, and its share of the duration of the last pass.
@@ -98,6 +98,8 @@ pub enum Effect {
     Perform { key: String, steps: Vec<Step> },
     /// Store the progress.
     Save,
+    /// Store this progress while the steps of a page go on. No event follows.
+    Show(Box<ImportProgress>),
     /// Remove the link, wait until every datacenter knows, and remove delete markers from a bucket without versions.
     Clean,
     /// The import has ended.
@@ -138,13 +140,16 @@ pub struct Job {
     retry_ms: u64,
     /// The bytes that were imported when the progress was last saved.
     saved_bytes: u64,
+    /// The progress before the page that is being copied: a restart continues from there.
+    before_page: ImportProgress,
 }
 
 impl Job {
     /// Continues from the saved progress.
     pub fn new(progress: ImportProgress) -> Self {
         let (state, saved_bytes) = (State::Waiting { until_ms: 0 }, progress.imported.bytes);
-        Self { progress, state, retry_ms: RETRY_MS_MIN, saved_bytes }
+        let progress = ImportProgress { in_page: Amount::default(), ..progress };
+        Self { before_page: progress.clone(), progress, state, retry_ms: RETRY_MS_MIN, saved_bytes }
     }
 
     pub fn progress(&self) -> &ImportProgress {
@@ -220,6 +225,7 @@ impl Job {
         self.retry_ms = RETRY_MS_MIN;
         self.progress.problem.clear();
         let Some(link) = link else { return self.clean(now_ms) };
+        self.before_page.clone_from(&self.progress);
         let shows_any = self.progress.seen.versions > 0 || page.keys.iter().any(|key| !key.source.is_empty());
         let mut effects = Vec::new();
         let mut left = 0;
@@ -284,7 +290,7 @@ impl Job {
     fn end_step(&mut self, now_ms: u64, left: usize, end: PageEnd) -> Vec<Effect> {
         if left > 0 {
             self.state = State::Performing { left, end };
-            return Vec::new();
+            return self.show(now_ms).into_iter().collect();
         }
         self.end_page(now_ms, end)
     }
@@ -297,7 +303,8 @@ impl Job {
                 progress.after = next;
             }
             progress.here_after = here_next;
-            if now_ms < progress.saved_ms + SAVE_MS {
+            let was_shown = progress.saved_ms != self.before_page.saved_ms;
+            if now_ms < progress.saved_ms + SAVE_MS && !was_shown {
                 return self.list();
             }
             self.state = State::Saving;
@@ -328,13 +335,28 @@ impl Job {
         vec![self.save(now_ms), Effect::Wait { until_ms: now_ms + LOOK_MS }]
     }
 
-    /// Saves the progress, with the speed since it was saved before.
     fn save(&mut self, now_ms: u64) -> Effect {
-        let (bytes, progress) = (self.progress.imported.bytes, &mut self.progress);
-        let (new_bytes, duration_ms) = (bytes - self.saved_bytes, now_ms.saturating_sub(progress.saved_ms));
-        progress.rate = if progress.saved_ms == 0 { 0 } else { new_bytes * 1000 / duration_ms.max(1) };
-        (progress.saved_ms, self.saved_bytes) = (now_ms, bytes);
+        self.measure(now_ms);
         Effect::Save
+    }
+
+    /// A page of large objects takes hours, and the status must move meanwhile.
+    fn show(&mut self, now_ms: u64) -> Option<Effect> {
+        if now_ms < self.progress.saved_ms.max(self.progress.began_ms) + SAVE_MS {
+            return None;
+        }
+        self.measure(now_ms);
+        let (ImportProgress { here, rate, saved_ms, .. }, before) = (&self.progress, &self.before_page);
+        let in_page = Amount { versions: here.versions - before.here.versions, bytes: here.bytes - before.here.bytes };
+        Some(Effect::Show(Box::new(ImportProgress { in_page, rate: *rate, saved_ms: *saved_ms, ..before.clone() })))
+    }
+
+    /// Notes the speed since the progress was last stored, or since the pass began.
+    fn measure(&mut self, now_ms: u64) {
+        let (bytes, progress) = (self.progress.imported.bytes, &mut self.progress);
+        let duration_ms = now_ms.saturating_sub(progress.saved_ms.max(progress.began_ms));
+        progress.rate = (bytes - self.saved_bytes) * 1000 / duration_ms.max(1);
+        (progress.saved_ms, self.saved_bytes) = (now_ms, bytes);
     }
 
     fn clean(&mut self, now_ms: u64) -> Vec<Effect> {

@@ -11,7 +11,7 @@
 //! imports    reads and listings of what has not arrived, on every node
 //! listing    pages of the source in the order of bytes
 //! report     status and changes by operators
-//! minio      users, groups and policies from the files that MinIO exports
+//! minio      users, groups, policies and quotas from the files that MinIO exports
 //! ```
 //!
 //! It owns no durable format besides the two documents in `link`; how rows with imported versions are stored and merged
@@ -39,6 +39,6 @@ mod zip;
 
 pub use imports::Imports;
 pub use link::{Amount, ImportFailure, ImportLink};
-pub use minio::{MinioError, MinioGroup, MinioIam, MinioUser, bucket_documents};
+pub use minio::{MinioError, MinioGroup, MinioIam, MinioUser, bucket_quotas};
 pub use report::{BucketReport, ChangeRequest, ImportReport, ImportState, StartBucket, StartRequest};
 pub use source::{Source, SourceError, SourcePage};

@@ -111,6 +111,8 @@ pub struct ImportProgress {
     /// What the running pass has seen at the source, and how much of it was here.
     pub seen: Amount,
     pub here: Amount,
+    /// What has arrived of the page that is being copied. It is only shown: a restart lists that page again.
+    pub in_page: Amount,
     /// What the last complete pass saw.
     pub total: Amount,
     /// Versions stored, removed and written back since the import began.

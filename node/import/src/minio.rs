@@ -32,6 +32,8 @@ pub enum MinioError {
     File { file: &'static str, source: serde_json::Error },
     #[error("there are no users in this file; write it with `mc admin cluster iam export`")]
     NoUsers,
+    #[error("there are no buckets in this file; write it with `mc admin cluster bucket export`")]
+    NoBuckets,
 }
 
 /// Everything that can be imported.
@@ -275,18 +277,32 @@ fn policy_of(document: &Value) -> Option<String> {
     (!kept.is_empty()).then(|| json!({ "Version": version, "Statement": kept }).to_string())
 }
 
-/// The configuration files of each bucket, by bucket and name, from the archive of `mc admin cluster bucket export`.
+/// The quota of each bucket that has one, in bytes, from the archive of `mc admin cluster bucket export`. The other
+/// settings in it are also available over S3.
 ///
 /// # Errors
 /// `MinioError` for another file.
-pub fn bucket_documents(archive: &[u8]) -> Result<BTreeMap<String, BTreeMap<String, String>>, MinioError> {
-    let mut buckets: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
-    for (path, content) in files(archive)? {
-        let Some((bucket, name)) = path.split_once('/') else { continue };
-        let text = String::from_utf8_lossy(&content).into_owned();
-        buckets.entry(bucket.to_owned()).or_default().insert(name.to_owned(), text);
+pub fn bucket_quotas(archive: &[u8]) -> Result<BTreeMap<String, u64>, MinioError> {
+    /// Newer releases of MinIO write `size`, older ones `quota`.
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Quota {
+        quota: u64,
+        size: u64,
     }
-    Ok(buckets)
+    const FILE: &str = "quota.json";
+    let mut quotas = BTreeMap::new();
+    for (path, content) in files(archive)? {
+        let Some((bucket, FILE)) = path.split_once('/') else { continue };
+        let Quota { quota, size } =
+            serde_json::from_slice(&content).map_err(|source| MinioError::File { file: FILE, source })?;
+        quotas.insert(bucket.to_owned(), if size > 0 { size } else { quota });
+    }
+    if quotas.is_empty() {
+        return Err(MinioError::NoBuckets);
+    }
+    quotas.retain(|_, bytes| *bytes > 0);
+    Ok(quotas)
 }
 
 #[cfg(test)]
@@ -355,7 +371,17 @@ mod tests {
         assert!(matches!(MinioIam::read(b"text"), Err(MinioError::Archive(_))));
         let wrong = archive(&[("iam-assets/users.json", "[]")]);
         assert!(matches!(MinioIam::read(&wrong), Err(MinioError::File { file: "users.json", .. })));
-        let buckets = bucket_documents(&archive(&[("plain/quota.json", "{}"), ("plain/tagging.xml", "<a/>")])).unwrap();
-        assert_eq!(buckets["plain"].len(), 2);
+        assert!(matches!(bucket_quotas(&export()), Err(MinioError::NoBuckets)));
+    }
+
+    #[test]
+    fn buckets_keep_their_quotas() {
+        let export = archive(&[
+            ("older/quota.json", r#"{"quota":1024,"size":0,"rate":0,"requests":0,"quotatype":"hard"}"#),
+            ("older/tagging.xml", "<Tagging/>"),
+            ("newer/quota.json", r#"{"quota":0,"size":2048,"quotatype":"hard"}"#),
+            ("unlimited/quota.json", r#"{"quota":0,"size":0,"rate":0,"requests":0}"#),
+        ]);
+        assert_eq!(bucket_quotas(&export).unwrap(), [("newer".to_owned(), 2048), ("older".to_owned(), 1024)].into());
     }
 }

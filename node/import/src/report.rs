@@ -319,7 +319,10 @@ impl ImportReport {
         if is_running && state != ImportState::Finished {
             // What the running pass has not seen yet was here after the last one, unless there was none.
             let done = match progress.passes {
-                0 => progress.here,
+                0 => Amount {
+                    versions: progress.here.versions + progress.in_page.versions,
+                    bytes: progress.here.bytes + progress.in_page.bytes,
+                },
                 _ => Amount {
                     versions: versions - progress.seen.versions + progress.here.versions,
                     bytes: bytes - progress.seen.bytes + progress.here.bytes,

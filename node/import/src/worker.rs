@@ -127,6 +127,10 @@ impl Imports {
                         self.save(job.progress(), &name).await?;
                         Event::Saved
                     }
+                    Effect::Show(progress) => {
+                        self.save(&progress, &name).await?;
+                        continue;
+                    }
                     Effect::Clean => {
                         self.clean(job.progress(), &name).await?;
                         Event::Cleaned
@@ -231,7 +235,12 @@ impl Imports {
         let mut effects = Vec::new();
         while let Some((key, results)) = copies.next().await {
             for done in results {
-                effects.extend(self.step(job, name, Event::Ended { key: key.clone(), done }).await?);
+                for effect in self.step(job, name, Event::Ended { key: key.clone(), done }).await? {
+                    match effect {
+                        Effect::Show(progress) => self.save(&progress, name).await?,
+                        effect => effects.push(effect),
+                    }
+                }
             }
         }
         Ok(effects)

@@ -15,7 +15,8 @@ use async_trait::async_trait;
 use meridian_cipher::DataKey;
 use meridian_index::kv::KvRead;
 use meridian_index::{
-    BucketRow, DocumentKind, IndexError, ObjectVersion, PartSize, VersionId, VersionKind, imported_place, queries,
+    BucketRow, DocumentKind, IndexError, ObjectVersion, PartSize, VersionId, VersionKind, VersionListQuery,
+    imported_place, queries,
 };
 use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp, partition_of};
 
@@ -30,6 +31,8 @@ use crate::{Objects, VersionsPage};
 
 /// Keys of the pages that follow an empty one (S3).
 const PAGE_AFTER_EMPTY: usize = 1000;
+/// The most pages of the old store that one listing reads to learn whether folders are empty. Further folders are listed.
+const FOLDER_PAGES_MAX: usize = 16;
 
 /// What this datacenter has under a key, or of the version that a request names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -224,29 +227,8 @@ impl Inner {
             let nothing =
                 || ListPage { entries: Vec::new(), common_prefixes: Vec::new(), truncated: false, next: None };
             let Some(mut there) = there else { return Ok(merge_pages(here, nothing(), limit)) };
-            let candidates = there.entries.iter().map(|entry| entry.key.clone()).collect();
-            let states = self.listed_states(bucket.id, candidates).await?;
-            let mut entries = Vec::with_capacity(there.entries.len());
-            for (mut entry, state) in there.entries.into_iter().zip(states) {
-                match state {
-                    ListedState::Shown => entries.push(entry),
-                    ListedState::Deleted => {}
-                    // The newest version at the old store may be one that a client has removed here.
-                    ListedState::HasRemovals => {
-                        match self.row_here_or_there(old_store, bucket, &entry.key, None).await {
-                            Ok(row) => {
-                                let ObjectInfo { size, etag, stamp, last_modified_unix_ms, .. } = row.info;
-                                (entry.size, entry.etag, entry.stamp) = (size, etag, stamp);
-                                entry.modified_ms = last_modified_unix_ms;
-                                entries.push(entry);
-                            }
-                            Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => {}
-                            Err(error) => return Err(error),
-                        }
-                    }
-                }
-            }
-            there.entries = entries;
+            self.remove_deleted_objects(old_store, bucket, &mut there).await?;
+            self.remove_deleted_folders(old_store, bucket, &here, &mut there).await?;
             let page = merge_pages(here, there, limit);
             if !page.entries.is_empty() || !page.common_prefixes.is_empty() || !page.truncated {
                 return Ok(page);
@@ -254,6 +236,91 @@ impl Inner {
             // Clients had deleted everything in it.
             (request.after, request.limit) = (page.next, limit.max(PAGE_AFTER_EMPTY));
         }
+    }
+
+    /// Removes from a page of the old store what clients have deleted here.
+    async fn remove_deleted_objects(
+        &self,
+        old_store: &dyn OldStore,
+        bucket: &BucketRow,
+        there: &mut ListPage,
+    ) -> Result<(), ObjectError> {
+        let candidates = there.entries.iter().map(|entry| entry.key.clone()).collect();
+        let states = self.listed_states(bucket.id, candidates).await?;
+        let mut entries = Vec::with_capacity(there.entries.len());
+        for (mut entry, state) in std::mem::take(&mut there.entries).into_iter().zip(states) {
+            match state {
+                ListedState::Shown => entries.push(entry),
+                ListedState::Deleted => {}
+                // The newest version at the old store may be one that a client has removed here.
+                ListedState::HasRemovals => match self.row_here_or_there(old_store, bucket, &entry.key, None).await {
+                    Ok(row) => {
+                        let ObjectInfo { size, etag, stamp, last_modified_unix_ms, .. } = row.info;
+                        (entry.size, entry.etag, entry.stamp) = (size, etag, stamp);
+                        entry.modified_ms = last_modified_unix_ms;
+                        entries.push(entry);
+                    }
+                    Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => {}
+                    Err(error) => return Err(error),
+                },
+            }
+        }
+        there.entries = entries;
+        Ok(())
+    }
+
+    /// Removes from a page of the old store the common prefixes in which clients have deleted everything here.
+    async fn remove_deleted_folders(
+        &self,
+        old_store: &dyn OldStore,
+        bucket: &BucketRow,
+        here: &ListPage,
+        there: &mut ListPage,
+    ) -> Result<(), ObjectError> {
+        // The page from here says nothing about folders behind its end.
+        let is_covered = |folder: &&String| !here.truncated || here.next.as_ref().is_some_and(|end| *folder <= end);
+        let missing = there.common_prefixes.iter().filter(|it| here.common_prefixes.binary_search(it).is_err());
+        let mut pages = 0;
+        for prefix in self.with_versions(bucket.id, missing.filter(is_covered).cloned().collect()).await? {
+            let (delimiter, after, limit) = (None, None, PAGE_AFTER_EMPTY);
+            let mut request = ListRequest { bucket: bucket.name.clone(), prefix, delimiter, after, limit };
+            while pages < FOLDER_PAGES_MAX {
+                pages += 1;
+                let Some(mut page) = old_store.list(bucket, &request).await? else { break };
+                self.remove_deleted_objects(old_store, bucket, &mut page).await?;
+                if !page.entries.is_empty() {
+                    break;
+                }
+                if !page.truncated {
+                    there.common_prefixes.retain(|folder| *folder != request.prefix);
+                    break;
+                }
+                request.after = page.next;
+            }
+        }
+        Ok(())
+    }
+
+    /// Those of these prefixes that have a version or a delete marker here.
+    async fn with_versions(&self, bucket: BucketId, prefixes: Vec<String>) -> Result<Vec<String>, ObjectError> {
+        if prefixes.is_empty() {
+            return Ok(prefixes);
+        }
+        let views = self.read_all().await?;
+        crate::list::on_blocking_thread(move || {
+            let mut found = Vec::new();
+            for prefix in prefixes {
+                let query = VersionListQuery { prefix, delimiter: None, after: None, limit: 1 };
+                for view in &views {
+                    if !queries::list_versions(view, bucket, &query).map_err(index_error)?.versions.is_empty() {
+                        found.push(query.prefix);
+                        break;
+                    }
+                }
+            }
+            Ok(found)
+        })
+        .await
     }
 
     /// What a listing shows of each key that the old store lists.

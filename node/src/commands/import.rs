@@ -3,6 +3,7 @@
 //! The commands read the other store themselves to count it and to copy the settings of buckets. Objects are copied by
 //! the nodes.
 
+mod quotas;
 mod source;
 mod users;
 
@@ -62,6 +63,7 @@ pub async fn import(connection: &ConnectionArgs, command: ImportCommand) -> Resu
             cut_over(connection, &name, no_wait, without_source).await
         }
         ImportCommand::Users { export, dry_run } => users::import_users(connection, &export, dry_run).await,
+        ImportCommand::Quotas { export } => quotas::import_quotas(connection, &export).await,
     }
 }
 

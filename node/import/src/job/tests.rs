@@ -122,6 +122,10 @@ impl World {
                     self.saved = job.progress().clone();
                     vec![Event::Saved]
                 }
+                Effect::Show(progress) => {
+                    self.saved = *progress;
+                    Vec::new()
+                }
                 Effect::Clean => {
                     self.link = None;
                     vec![Event::Cleaned]
@@ -154,6 +158,23 @@ fn an_import_follows_its_source_and_ends_after_the_cut_over() {
     assert!(world.is_equal() && world.link.is_none() && world.saved.finished);
     assert_eq!((world.saved.imported.versions, world.saved.removed), (9, 1));
     assert!(world.run(|_, _| false), "a finished import ends at once");
+}
+
+#[test]
+fn a_slow_page_shows_its_progress_and_is_counted_once_after_a_restart() {
+    let mut world = World::new(PAGE);
+    let (mut job, link) = (Job::new(ImportProgress::default()), link());
+    job.step(1_000, Some(&link), Event::Woke);
+    let steps = job.step(1_000, Some(&link), Event::Listed(Ok(world.page(None, None))));
+    let Effect::Perform { key, steps } = &steps[0] else { panic!("{steps:?}") };
+    let ended = Event::Ended { key: key.clone(), done: world.perform(key, &steps[0]) };
+    let effects = job.step(11_000, Some(&link), ended);
+    let [Effect::Show(shown)] = &effects[..] else { panic!("{effects:?}") };
+    assert_eq!((shown.in_page, shown.rate), (Amount { versions: 1, bytes: 10 }, 1));
+    (world.saved, world.now_ms) = ((**shown).clone(), 12_000);
+    assert!(world.run(|world, _| world.saved.passes == 1));
+    let all = Amount { versions: 3, bytes: 30 };
+    assert_eq!((world.saved.total, world.saved.here, world.saved.in_page), (all, all, Amount::default()));
 }
 
 #[test]

@@ -168,7 +168,7 @@ impl Plan {
         for what in self.buckets.iter().flat_map(|count| &count.left_out) {
             let _ = write!(text, "; {what}");
         }
-        text.push('.');
+        text.push_str(".\nUsers and quotas of MinIO need `meridian import users` and `meridian import quotas`.");
         text
     }
 }
@@ -232,7 +232,7 @@ mod tests {
         let plan = Plan { buckets: vec![count], versions: 3, bytes: 4096, estimate_ms: Some(90_000) };
         let text = plan.text();
         assert!(text.contains("3 versions with 4.0 KiB, about 1m30s"), "{text}");
-        assert!(text.ends_with("uploads in progress; photos: its notifications."), "{text}");
+        assert!(text.contains("uploads in progress; photos: its notifications."), "{text}");
         let json = serde_json::to_value(&plan).unwrap();
         assert_eq!((&json["buckets"][0]["versions"], &json["estimate_ms"]), (&3.into(), &90_000.into()));
     }
