@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # `make dist-test`: makes the packages, installs the Debian package in a clean container, and follows its README.md:
-# two commands, then an object is stored over TLS. After `purge` only the data is left, and a new installation continues
-# with it. systemd does not run in the container, so the test runs the command of the unit as its user.
+# two commands, then an object is stored over TLS. The service is restarted under load. After `purge` only the data is
+# left, and a new installation continues with it. systemd does not run in the container, so the test runs the command of
+# the unit as its user.
 #
 # It uses a running container engine or starts one (compose/engine.sh). If neither is possible, only the files are
 # checked, and the rest is reported as skipped with the reason.
@@ -72,6 +73,7 @@ files() {
 files >"$work/before"
 docker cp "$dist"/*.deb "$container:/tmp/meridian.deb" >/dev/null
 install_package() { inside env DEBIAN_FRONTEND=noninteractive dpkg -i /tmp/meridian.deb >"$work/dpkg" 2>&1 || fail "dpkg: $(cat "$work/dpkg")"; }
+began=$SECONDS
 install_package
 [ "$(inside stat -c '%U %a' /etc/meridian /var/lib/meridian | sort -u)" = "meridian 700" ] || fail "directories are not the service's alone"
 inside test -e /etc/systemd/system/multi-user.target.wants/meridian.service || fail "the service is not enabled"
@@ -102,7 +104,6 @@ stop_service() {
 
 echo "== two commands, and an object over TLS ($((SECONDS - started)) s)"
 # As in compose/packages/README.md. `localhost` is the name of the port that the container publishes.
-began=$SECONDS
 inside meridian init --dir /etc/meridian --datacenters 1 --tls --address localhost >/dev/null
 [ -z "$(inside find /etc/meridian ! -user meridian)" ] || fail "init should leave its files to the owner of /etc/meridian"
 start_service
@@ -110,14 +111,47 @@ inside meridian status >/dev/null || fail "status should find the cluster of the
 inside meridian user create ann --access-key ANNEXAMPLEKEY --secret-key ann-example-secret >/dev/null
 docker cp "$container:/etc/meridian/ca/ca.pem" "$work/ca.pem" >/dev/null
 port=$(docker port "$container" 9000/tcp | sed -n '1s/.*://p')
-s3() {
-    curl -fsS --retry 5 --retry-connrefused --cacert "$work/ca.pem" --aws-sigv4 aws:amz:dc-a:s3 \
+s3_once() {
+    curl -fsS --cacert "$work/ca.pem" --aws-sigv4 aws:amz:dc-a:s3 \
         -u ANNEXAMPLEKEY:ann-example-secret -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "$@"
 }
+s3() { s3_once --retry 5 --retry-connrefused "$@"; }
 s3 -X PUT "https://localhost:$port/photos"
 s3 -T LICENSE "https://localhost:$port/photos/licence"
 s3 "https://localhost:$port/photos/licence" | cmp - LICENSE
-echo "stored and read after $((SECONDS - began)) s"
+echo "installed, stored and read after $((SECONDS - began)) s"
+
+echo "== a restart under load ($((SECONDS - started)) s)"
+# There is no other node, so a client repeats a failed request when the service is back: once.
+with_one_retry() {
+    s3_once "$@" 2>/dev/null && return
+    until [ -e "$work/restarted" ] || [ ! -d "$work" ]; do sleep 0.1; done
+    s3_once "$@"
+}
+client() { # NAME: writes and reads objects, and lists them in a file
+    local number after=0
+    for ((number = 0; after < 3; number++)); do
+        [ ! -e "$work/restarted" ] || after=$((after + 1))
+        with_one_retry -X PUT -d "$1-$number" "https://localhost:$port/photos/$1-$number" || return
+        echo "$1-$number" >>"$work/written-$1"
+        [ "$(with_one_retry "https://localhost:$port/photos/$1-$number")" = "$1-$number" ] || return
+        sleep 0.2
+    done
+}
+clients=()
+for name in a b c; do
+    client "$name" &
+    clients+=($!)
+done
+until [ -s "$work/written-a" ] || ! kill -0 "${clients[0]}" 2>/dev/null; do sleep 0.1; done
+stop_service
+start_service
+touch "$work/restarted"
+for pid in "${clients[@]}"; do wait "$pid" || fail "a request failed after its retry"; done
+for key in $(cat "$work"/written-*); do
+    [ "$(s3 "https://localhost:$port/photos/$key")" = "$key" ] || fail "$key is lost"
+done
+echo "$(cat "$work"/written-* | wc -l) objects written, none lost"
 
 echo "== purge, and a new installation ($((SECONDS - started)) s)"
 stop_service

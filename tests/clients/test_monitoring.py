@@ -4,6 +4,7 @@ Prometheus itself is not started, because the rules wait for minutes. Instead, t
 given to `promtool test rules`, as if the cluster had stayed in that state for an hour.
 """
 
+import contextlib
 import json
 import os
 import re
@@ -48,7 +49,9 @@ def expressions():
 class Separate:
     """A cluster with one process for each datacenter, so that one of them can be stopped."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, disks=None):
+        """`disks` has the data directories of datacenters that have a file system of their own."""
+        self.disks = disks or {}
         self.program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
         self.directory, base = directory, free_ports()
         words = ["init", "--dir", directory, "--port-base", base, "--partitions", 2]
@@ -59,7 +62,9 @@ class Separate:
             config = directory / name / f"{name}-1/node.toml"
             config.write_text(config.read_text().replace("[rest]", "[rest]\nbucket_metrics = true"))
             with open(directory / f"{name}.log", "wb") as log:
-                self.processes[name] = subprocess.Popen([self.program, "node", "--config", config], stdout=log, stderr=log)
+                env = os.environ | ({"MERIDIAN_DATA": str(self.disks[name] / "data")} if name in self.disks else {})
+                line = [self.program, "node", "--config", config]
+                self.processes[name] = subprocess.Popen(line, stdout=log, stderr=log, env=env)
         self.wait("all nodes are ready", lambda: all(self.get(name, "/readyz") is not None for name in DATACENTERS))
 
     def wait(self, what, is_true):
@@ -91,9 +96,28 @@ class Separate:
             for metric, labels, value in SAMPLE.findall(text or ""):
                 series[f"{metric}{{{target}{',' + labels if labels else ''}}}"] = value
         # How full the disk of this machine is has nothing to do with the test.
-        sizes = {name: value for name, value in series.items() if name.startswith("meridian_disk_size_bytes")}
+        shared = [f'meridian_disk_size_bytes{{datacenter="{name}"' for name in DATACENTERS if name not in self.disks]
+        sizes = {name: value for name, value in series.items() if name.startswith(tuple(shared))}
         series.update({name.replace("_size_", "_free_"): value for name, value in sizes.items()})
         return series
+
+    @contextlib.contextmanager
+    def cut(self, name):
+        """Closes the links between a datacenter and the others. All nodes keep running."""
+        self.cli("replication", "status")  # a drill begins only when all links work
+        words = ["drill", "--lose", name, "--for", "10m", "--force", "--dir", self.directory]
+        line = [self.program, *map(str, words), "--ready-file", str(self.directory / "ready.json")]
+        drill = subprocess.Popen(line, stdout=subprocess.DEVNULL)
+        try:
+            self.wait(f"{name} is cut off", lambda: self.links_down() == 4)
+            yield
+        finally:
+            drill.send_signal(signal.SIGINT)
+            drill.wait(READY_DEADLINE_S)
+        self.wait("the links work again", lambda: self.links_down() == 0)
+
+    def links_down(self):
+        return sum(value == "0" for name, value in self.scrape().items() if name.startswith("meridian_replication_link_up"))
 
     def stop(self, name):
         process = self.processes.pop(name)
@@ -103,12 +127,15 @@ class Separate:
 
 @pytest.fixture(scope="module")
 def separate(tmp_path_factory):
-    cluster = Separate(tmp_path_factory.mktemp("monitoring") / "cluster")
-    try:
+    """dc-b has a small disk, where one can be mounted."""
+    disk = tmp_path_factory.mktemp("disk")
+    with contextlib.ExitStack() as stack:
+        has_disk = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", disk], capture_output=True).returncode == 0
+        if has_disk:
+            stack.callback(subprocess.run, ["umount", "--lazy", disk])
+        cluster = Separate(tmp_path_factory.mktemp("monitoring") / "cluster", {"dc-b": disk} if has_disk else {})
+        stack.callback(lambda: [cluster.stop(name) for name in list(cluster.processes)])
         yield cluster
-    finally:
-        for name in list(cluster.processes):
-            cluster.stop(name)
 
 
 @pytest.fixture(scope="module")
@@ -182,8 +209,45 @@ def test_every_panel_shows_something(healthy, tmp_path):
     evaluate(tmp_path, healthy, [(query, [{"labels": "{}", "value": 1}]) for query in shown])
 
 
-def test_a_healthy_cluster_raises_no_alert_and_a_stopped_datacenter_does(separate, healthy, tmp_path):
+def assert_firing(tmp_path, series, expected):
+    """`expected` has the number of alerts of each name. Whether a minute of lag has passed depends on the machine."""
+    samples = [{"labels": f'{{alertname="{name}"}}', "value": count} for name, count in expected.items()]
+    firing = 'count by (alertname) (ALERTS{alertstate="firing",alertname!~"MeridianReplicationBehind|MeridianWritesAtRisk"})'
+    evaluate(tmp_path, series, [(firing, samples)])
+
+
+def test_a_healthy_cluster_raises_no_alert(healthy, tmp_path):
     evaluate(tmp_path, healthy, [("ALERTS", [])])
+
+
+def test_cut_links_raise_alerts_until_they_heal(separate, healthy, tmp_path):
+    with separate.cut("dc-c"):
+        series = separate.scrape()
+    assert_firing(tmp_path, series, {"MeridianLinkDown": 4})
+    assert_firing(tmp_path, separate.scrape(), {})
+
+
+def test_a_full_disk_raises_alerts_until_it_has_room(separate, healthy, tmp_path):
+    disk = separate.disks.get("dc-b") or pytest.skip("no file system can be mounted")
+
+    def has_alerts(expected):
+        metrics = dict(re.findall(r"^meridian_disk_(\w+) (\S+)$", separate.get("dc-b", "/metrics"), re.MULTILINE))
+        is_nearly_full = float(metrics["free_bytes"]) < float(metrics["size_bytes"]) / 10
+        return (metrics["full"] != "0", is_nearly_full) == (expected, expected)
+
+    with open(disk / "filler", "wb") as filler:
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - (80 << 20))
+    separate.wait("the full disk is noticed", lambda: has_alerts(True))
+    series = separate.scrape()
+    (disk / "filler").unlink()
+    firing = 'count by (alertname, datacenter) (ALERTS{alertstate="firing",alertname=~"MeridianDisk.*"})'
+    labels = [f'{{alertname="{name}",datacenter="dc-b"}}' for name in ("MeridianDiskFull", "MeridianDiskNearlyFull")]
+    evaluate(tmp_path, series, [(firing, [{"labels": each, "value": 1} for each in labels])])
+    separate.wait("the disk has room", lambda: has_alerts(False) and separate.links_down() == 0)
+    assert_firing(tmp_path, separate.scrape(), {})
+
+
+def test_a_stopped_datacenter_raises_alerts(separate, healthy, tmp_path):
     separate.stop("dc-c")
 
     def is_noticed():
@@ -191,7 +255,4 @@ def test_a_healthy_cluster_raises_no_alert_and_a_stopped_datacenter_does(separat
         return all('meridian_replication_link_up{source="dc-c"} 0' in text for text in metrics)
 
     separate.wait("the others notice that dc-c is gone", is_noticed)
-    expected = {"MeridianDatacenterDown": 1, "MeridianNodeDown": 1, "MeridianLinkDown": 2}
-    samples = [{"labels": f'{{alertname="{name}"}}', "value": count} for name, count in expected.items()]
-    firing = 'count by (alertname) (ALERTS{alertstate="firing",alertname!="MeridianReplicationBehind"})'
-    evaluate(tmp_path, separate.scrape(), [(firing, samples)])
+    assert_firing(tmp_path, separate.scrape(), {"MeridianDatacenterDown": 1, "MeridianNodeDown": 1, "MeridianLinkDown": 2})

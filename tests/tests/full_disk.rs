@@ -163,6 +163,7 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
     s3.create_bucket(BUCKET).await?;
     let ballast = cluster.node_directory("dc-a").join("data/meta/ballast");
     wait_until("the ballast", NOTICE_DEADLINE, async || ballast.exists()).await?;
+    s3.put(BUCKET, "kept", "kept").await?;
     fill(disk.path(), "filler", 800 * MIB)?;
 
     let body = Bytes::from(vec![7; MIB as usize]);
@@ -185,7 +186,11 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 
-    let delete = async |number: usize| s3.delete(BUCKET, &number.to_string()).await;
+    let delete = async |number: usize| {
+        s3.delete(BUCKET, &number.to_string()).await?;
+        ensure!(s3.get(BUCKET, "kept").await?.as_deref() == Some(b"kept"), "reads go on");
+        anyhow::Ok(())
+    };
     stream::iter(0..count).map(delete).buffered(WRITERS).try_collect::<Vec<()>>().await?;
     wait_until("writes after everything was deleted", RETURNED, async || write(0).await).await?;
     cluster.wait_ready().await
