@@ -364,6 +364,14 @@ pub enum ReplicationCommand {
     },
     /// List concurrent writes that were replaced by a newer one from another datacenter.
     Conflicts(ConflictsArgs),
+    /// Make a write that lost a conflict the current object. It replaces the object that is there now.
+    Restore {
+        /// The object.
+        #[arg(value_name = "BUCKET/KEY")]
+        object: String,
+        /// The restore id, as `meridian replication conflicts` shows it.
+        id: String,
+    },
     /// Show and retry copies that are stalled because some bytes cannot be read anywhere.
     Parked {
         #[command(subcommand)]

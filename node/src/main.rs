@@ -135,6 +135,9 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Replication(ReplicationCommand::Conflicts(args)) => {
             commands::replication_conflicts(&cli.connection, &args).await
         }
+        Command::Replication(ReplicationCommand::Restore { object, id }) => {
+            commands::replication_restore(&cli.connection, &object, id).await
+        }
         Command::Replication(ReplicationCommand::Parked { command: ParkedCommand::List }) => {
             commands::replication_parked(&cli.connection).await
         }

@@ -14,7 +14,9 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
+import boto3
 import pytest
+from botocore.config import Config
 from conftest import KEYS, MIB, fresh_name
 from test_monitoring import Separate
 
@@ -106,6 +108,12 @@ def console(browser, cluster):
         assert one.problems == []
 
 
+def client(datacenter, keys):
+    """An S3 client for a datacenter of a ready file."""
+    return boto3.client("s3", endpoint_url=datacenter["s3"], region_name=datacenter["name"], aws_access_key_id=keys[0],
+                        aws_secret_access_key=keys[1], config=Config(s3={"addressing_style": "path"}))
+
+
 def test_every_datacenter_shows_what_the_others_have(console, cluster):
     for name in DATACENTERS:
         one = console(rest=cluster.datacenters[name]["rest"])
@@ -180,6 +188,21 @@ def test_objects_are_uploaded_found_shared_and_restored(console, cluster, client
     expect(one.page.get_by_text("It is deleted.")).to_be_visible()
 
 
+def test_files_are_dropped_and_a_legal_hold_is_shown(console, s3):
+    bucket = fresh_name()
+    s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    one = console(keys=KEYS["ann"])
+    one.page.get_by_role("link", name=bucket).click()
+    files = one.page.evaluate_handle(
+        "() => { const files = new DataTransfer(); files.items.add(new File(['dropped'], 'a.txt')); return files }")
+    one.page.locator(".drop").dispatch_event("drop", {"dataTransfer": files})
+    expect(one.page.get_by_text("Uploads are complete")).to_be_visible()
+    assert s3.get_object(Bucket=bucket, Key="a.txt")["Body"].read() == b"dropped"
+    s3.put_object_legal_hold(Bucket=bucket, Key="a.txt", LegalHold={"Status": "ON"})
+    one.page.get_by_role("link", name="a.txt").click()
+    expect(one.page.locator("dt:text('Legal hold') + dd")).to_have_text("ON")
+
+
 def test_large_folders_have_pages(console, s3, bucket):
     for number in range(130):
         s3.put_object(Bucket=bucket, Key=f"logs/{number:03}", Body=b"")
@@ -215,9 +238,17 @@ def test_commands_for_nodes_are_offered(console):
     expect(one.dialog()).to_contain_text("meridian node replace dc-a-1 dc-a-2")
     one.page.keyboard.press("Escape")
     expect(one.page.get_by_text("Every volume has all of its copies")).to_be_visible()
+    for button, within, command in [
+        ("Add a node", None, "meridian node add dc-a-2"),
+        ("Add a datacenter", None, "meridian dc add"),
+        ("Change", one.row("dc-c"), "meridian dc forget dc-c --lost"),
+    ]:
+        one.press(button, within)
+        expect(one.dialog()).to_contain_text(command)
+        one.page.keyboard.press("Escape")
 
 
-def test_users_get_keys_policies_and_quotas(console, bucket):
+def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
     name = fresh_name()
     one = console()
     one.open("Access")
@@ -249,6 +280,16 @@ def test_users_get_keys_policies_and_quotas(console, bucket):
     one.dialog().get_by_label("Bucket, or bucket/object").fill(f"{bucket}/a.jpg")
     one.press("Check", one.dialog())
     expect(one.dialog().get_by_role("status")).to_contain_text("denied")
+    own = fresh_name()
+    client(cluster.datacenters["dc-a"], (access_key, secret_key)).create_bucket(Bucket=own)
+    one.dialog().get_by_label("Bucket, or bucket/object").fill(f"{own}/a.jpg")
+    one.press("Check", one.dialog())
+    expect(one.dialog().get_by_role("status").locator("tr", has_text="reads")).to_contain_text(re.compile("allow", re.I))
+    one.page.keyboard.press("Escape")
+    one.press("New group")
+    one.dialog().get_by_label("Name").fill(f"{name}-group")
+    one.press("Create", one.dialog())
+    expect(one.page.get_by_text(f"{name}-group").first).to_be_visible()
     console(keys=(access_key, secret_key)).heading("Buckets")
 
 
@@ -316,6 +357,55 @@ def test_a_cut_and_its_healing_are_shown(browser, console, tmp_path):
         finally:
             separate.processes["dc-c"].send_signal(signal.SIGCONT)
         one.heading(re.compile("Every datacenter has everything up to"))
+
+
+def test_a_write_that_lost_during_a_cut_is_restored(browser, console, tmp_path):
+    separate = Separate(tmp_path / "cluster")
+    with contextlib.ExitStack() as stack:
+        for name in DATACENTERS:
+            stack.callback(separate.stop, name)
+        ready = json.loads((separate.directory / "ready.json").read_text())
+        keys = (ready["access_key"], ready["secret_key"])
+        a, _, c = (client(datacenter, keys) for datacenter in ready["datacenters"])
+        settle = ("replication", "wait", "--until", "now", "--in", ",".join(DATACENTERS), "--timeout", "60s")
+        a.create_bucket(Bucket="reports")
+        separate.cli(*settle)
+        one = console(keys=keys, rest=separate.rest["dc-a"])
+        one.heading(re.compile("Every datacenter"))
+        with separate.cut("dc-c"):
+            c.put_object(Bucket="reports", Key="may", Body=b"lost")
+            a.put_object(Bucket="reports", Key="may", Body=b"won")
+            one.page.goto(f"{one.rest}/ui#/object/reports/may")
+            expect(one.row("dc-c")).to_contain_text("can't be reached")
+        separate.cli(*settle)
+        one.page.goto(f"{one.rest}/ui#/objects/reports")
+        one.press("Conflicts")
+        conflict = one.dialog().locator("tbody tr")
+        expect(conflict).to_contain_text(re.compile("may.*dc-c.*dc-a"))
+        one.press("Restore", conflict)
+        one.press("Restore", one.dialog().last)
+        expect(one.dialog()).to_have_count(0)
+        separate.cli(*settle)
+        assert [s3.get_object(Bucket="reports", Key="may")["Body"].read() for s3 in (a, c)] == [b"lost"] * 2
+
+
+def test_an_import_is_shown_with_its_rate_and_time_left(console, cluster, tmp_path):
+    old, bucket = Separate(tmp_path / "old"), fresh_name()
+    with contextlib.ExitStack() as stack:
+        for name in DATACENTERS:
+            stack.callback(old.stop, name)
+        ready = json.loads((old.directory / "ready.json").read_text())
+        keys, source = (ready["access_key"], ready["secret_key"]), ready["datacenters"][0]
+        s3 = client(source, keys)
+        s3.create_bucket(Bucket=bucket)
+        for number in range(300):
+            s3.put_object(Bucket=bucket, Key=str(number), Body=bytes(50_000))
+        words = ["--from", source["s3"], "--access-key", keys[0], "--secret-key", keys[1], "--bandwidth", "100KiB"]
+        cluster.cli("import", "start", bucket, *words)
+        stack.callback(cluster.cli, "import", "cut-over", bucket, "--without-source")
+        row = console().row(bucket)
+        expect(row.locator("[data-label='Rate']")).to_contain_text(re.compile(r"KiB/s"))
+        expect(row.locator("[data-label='Time left']")).to_contain_text(re.compile(r"\d"))
 
 
 def test_the_sources_have_correct_types():

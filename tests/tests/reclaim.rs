@@ -12,27 +12,37 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use http::{Method, StatusCode};
+use md5::{Digest, Md5};
 use meridian_tests::{
     ALL, Cluster, ClusterOptions, LinkedCluster, OpenLoop, Random, ReplicationScreen, Rest, S3, Shape, describing_body,
     plain_get, set_number, sever, volumes, wait_until,
 };
+use serde_json::Value;
 use tokio::task::JoinSet;
 
 const BUCKET: &str = "space";
 const FULL_BYTES: u64 = 2 << 30;
 const SMALL_SIZE: usize = 1 << 10;
 const LARGE_SIZE: usize = 8 << 20;
-const WRITERS: usize = 16;
+/// Many requests share a sync then, and a million objects take minutes.
+const SMALL_WRITERS: usize = 192;
+const LARGE_WRITERS: usize = 8;
+const DELETES_IN_REQUEST: usize = 500;
 /// Timeout of mirrors, stable times, the longest read, reclaim and the return of space, on a busy machine.
 const RETURNED: Duration = Duration::from_secs(300);
 /// Timeout of a change that follows a heal.
 const HEALED: Duration = Duration::from_secs(90);
+/// At the full size, space is returned within this time after every datacenter has the last delete.
+const RETURNED_AT_FULL_SIZE: Duration = Duration::from_secs(120);
 /// By how much the shortest of some listings varies on a busy machine. Passing 20,000 deletes takes ten times as long.
 const LIST_NOISE: Duration = Duration::from_millis(2);
-/// Files of the metadata store that a few deletions do not make smaller.
+/// Files of the metadata store that a few deletions do not make smaller. At the full size they get no allowance.
 const METADATA_BYTES: u64 = 96 << 20;
 /// What an open volume, or a mirror of one, may keep.
 const OPEN_VOLUME_BYTES: u64 = 32 << 20;
@@ -68,6 +78,12 @@ async fn metric(cluster: &Cluster, datacenter: &str, name: &str) -> Result<f64> 
     Ok(value[name.len()..].trim().parse()?)
 }
 
+/// Bytes that the node of dc-a has returned to its file system since its start.
+fn freed_bytes(cluster: &Cluster) -> Result<u64> {
+    let listed: Value = serde_json::from_slice(&cluster.cli_at("dc-a", &["repair", "status", "--json"])?.stdout)?;
+    listed["freed_bytes"].as_u64().context("freed bytes")
+}
+
 /// The objects of one round: their keys and sizes. At the full size, half of the bytes are in small objects.
 fn objects(total_bytes: u64) -> Vec<(String, usize)> {
     let large = total_bytes / 2 / LARGE_SIZE as u64;
@@ -77,27 +93,27 @@ fn objects(total_bytes: u64) -> Vec<(String, usize)> {
     large.chain((0..small).map(|number| (format!("small/{number}"), SMALL_SIZE))).collect()
 }
 
-/// Calls `action` for every object, `WRITERS` at a time.
-async fn for_each<F>(objects: &[(String, usize)], action: F) -> Result<()>
-where
-    F: AsyncFn(&str, usize) -> Result<()>,
-{
-    let (next, action) = (&AtomicU64::new(0), &action);
-    let writers = (0..WRITERS).map(|_| async move {
-        while let Some((key, size)) = objects.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
-            action(key, *size).await.with_context(|| key.clone())?;
-        }
-        anyhow::Ok(())
-    });
-    try_join_all(writers).await.map(drop)
-}
-
 async fn put_all(s3: &S3, objects: &[(String, usize)], round: u64) -> Result<()> {
-    for_each(objects, async |key, size| s3.put(BUCKET, key, describing_body(key, round, size)).await.map(drop)).await
+    let put = async |(key, size): &(String, usize)| {
+        s3.put(BUCKET, key, describing_body(key, round, *size)).await.with_context(|| key.clone()).map(drop)
+    };
+    for (is_large, writers) in [(true, LARGE_WRITERS), (false, SMALL_WRITERS)] {
+        let objects = objects.iter().filter(|(_, size)| (*size == LARGE_SIZE) == is_large);
+        stream::iter(objects).map(put).buffer_unordered(writers).try_collect::<()>().await?;
+    }
+    Ok(())
 }
 
 async fn delete_all(s3: &S3, objects: &[(String, usize)]) -> Result<()> {
-    for_each(objects, async |key, _| s3.delete(BUCKET, key).await).await
+    let delete = async |objects: &[(String, usize)]| {
+        let keys: String = objects.iter().map(|(key, _)| format!("<Object><Key>{key}</Key></Object>")).collect();
+        let document = format!("<Delete><Quiet>true</Quiet>{keys}</Delete>");
+        let md5 = STANDARD.encode(Md5::digest(&document));
+        let deleted = s3.call(Method::POST, "/space?delete", &[("content-md5", &md5)], document).await?.ok()?;
+        ensure!(!deleted.text().contains("<Error>"), "{}", deleted.text());
+        Ok(())
+    };
+    stream::iter(objects.chunks(DELETES_IN_REQUEST)).map(delete).buffer_unordered(2).try_collect().await
 }
 
 /// The objects under a prefix by key, read completely.
@@ -141,7 +157,8 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
     let stored = blobs.call(Method::PUT, &blob, &[], "a blob").await?;
     ensure!(stored.status == StatusCode::CREATED, "{}", stored.text());
 
-    let written = objects(number("MERIDIAN_SPACE_MIB", 256) << 20);
+    let total_bytes = number("MERIDIAN_SPACE_MIB", 256) << 20;
+    let written = objects(total_bytes);
     put_all(&s3, &written, 1).await?;
     linked.cluster.wait_replicated("dc-b,dc-c", &[])?;
     let live = read_all(&linked.cluster.s3("dc-b"), "kept/").await?;
@@ -175,24 +192,25 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
     linked.cluster.kill("dc-b")?;
     linked.cluster.spawn("dc-b")?;
     linked.cluster.wait_ready().await?;
-    all_reclaimed(&linked.cluster).await?;
-
-    let mut open_volumes = 0;
-    for datacenter in ALL {
-        let listed = volumes(&linked.cluster, datacenter)?;
-        open_volumes += listed.iter().filter(|volume| volume["state"] != "sealed").count() as u64;
+    linked.cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
+    let (stable_at, is_full_size) = (Instant::now(), total_bytes >= FULL_BYTES);
+    if !is_full_size {
+        all_reclaimed(&linked.cluster).await?; // what was written may be less than the allowance
     }
     for (datacenter, peak) in ALL.iter().zip(peaks) {
-        let most = peak / 20 + open_volumes * OPEN_VOLUME_BYTES + METADATA_BYTES;
-        let mut last = 0;
+        let (mut last, mut most) = (0, 0);
         let is_small = async || {
+            let listed = ALL.iter().flat_map(|datacenter| volumes(&linked.cluster, datacenter).unwrap_or_default());
+            let open_volumes = listed.filter(|volume| volume["state"] != "sealed").count() as u64;
+            most = peak / 20 + open_volumes * OPEN_VOLUME_BYTES + if is_full_size { 0 } else { METADATA_BYTES };
             last = data_size(&linked.cluster, datacenter);
             last <= most
         };
         let waited = wait_until("the space to be returned", RETURNED, is_small).await;
-        println!("{datacenter}: {last} bytes of {peak} are left, {most} are allowed with {open_volumes} open volumes");
+        println!("{datacenter}: {last} bytes of {peak} are left after {:.0?}, {most} are allowed", stable_at.elapsed());
         waited.with_context(|| format!("{datacenter} occupies {last} bytes of {peak}"))?;
     }
+    ensure!(!is_full_size || stable_at.elapsed() < RETURNED_AT_FULL_SIZE, "it took {:.0?}", stable_at.elapsed());
     ensure!(live.len() == kept.len(), "{} objects were to be kept", live.len());
     for datacenter in ALL {
         ensure!(
@@ -257,7 +275,8 @@ async fn listings_stay_fast_behind_many_deletes_and_logs_are_trimmed() -> Result
     ensure!(tombstones >= keys as f64, "{tombstones} deletes are remembered of {keys}");
     let [behind, quiet] = list_times(&s3, ["queue/", "quiet/"]).await?;
     println!("LIST takes {behind:?} behind {tombstones} deletes, and {quiet:?} elsewhere");
-    ensure!(behind <= quiet.mul_f64(1.5) + LIST_NOISE, "LIST takes {behind:?}, and {quiet:?} without deletes");
+    let noise = if is_full() { Duration::ZERO } else { LIST_NOISE };
+    ensure!(behind <= quiet.mul_f64(1.5) + noise, "LIST takes {behind:?}, and {quiet:?} without deletes");
 
     let full = metric(&cluster, "dc-a", LOG_BYTES).await?;
     cluster.spawn("dc-b")?;
@@ -360,30 +379,34 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
 async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     // Beside other tests only a stall would be noticed.
     let (rounds, count, factor, slack) = if is_full() { (5, 60_000, 1.3, 0.005) } else { (1, 3_000, 10.0, 1.0) };
-    const LOAD_TIME: Duration = Duration::from_secs(8);
+    // Long enough for a search for deleted data to follow the first deletes.
+    let load_time = Duration::from_secs(if is_full() { 15 } else { 8 });
     const RECLAIMED: &str = "meridian_reclaimed_total";
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
     let s3 = cluster.s3("dc-a");
     s3.create_bucket(BUCKET).await?;
     let load = OpenLoop::prepare(s3.clone(), "ordinary").await?;
-    let rate = load.capacity(LOAD_TIME / 2).await? / 4.0;
+    let rate = load.capacity(load_time / 2).await? / 4.0;
     let garbage: Vec<(String, usize)> = (0..count).map(|number| (format!("garbage/{number}"), 6_000)).collect();
     let (mut without, mut with) = (Vec::new(), Vec::new());
     for round in 1..=rounds {
         put_all(&s3, &garbage, round).await?;
-        let quiet = load.run(rate, LOAD_TIME).await?;
+        let quiet = load.run(rate, load_time).await?;
         let before = metric(&cluster, "dc-a", RECLAIMED).await?;
         delete_all(&s3, &garbage).await?;
         let has_begun = async || metric(&cluster, "dc-a", RECLAIMED).await.is_ok_and(|now| now > before + 2_000.0);
         wait_until("reclaim to begin", RETURNED, has_begun).await?;
-        let began = metric(&cluster, "dc-a", RECLAIMED).await?;
-        let busy = load.run(rate, LOAD_TIME).await?;
+        let (began, freed_before) = (metric(&cluster, "dc-a", RECLAIMED).await?, freed_bytes(&cluster)?);
+        let busy = load.run(rate, load_time).await?;
         let reclaimed = metric(&cluster, "dc-a", RECLAIMED).await? - began;
+        let freed = freed_bytes(&cluster)? - freed_before;
+        ensure!(freed > 0 || !is_full(), "no space was returned while the latency was measured");
         let failures = quiet.failures.iter().chain(&busy.failures).collect::<Vec<_>>();
         ensure!(failures.is_empty(), "{failures:?}");
         let [alone, beside] = [&quiet, &busy].map(|served| served.percentile(0.99));
         println!(
-            "{round}: p99 {alone:?}, and {beside:?} while {reclaimed} objects were reclaimed; {rate:.0} requests/s"
+            "{round}: p99 {alone:?}, and {beside:?} while {reclaimed} objects were reclaimed and {freed} bytes \
+             returned; {rate:.0} requests/s"
         );
         without.push(alone);
         with.push(beside);
@@ -396,5 +419,53 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     let (alone, beside) = (median(without), median(with));
     println!("median p99: {alone:?}, and {beside:?} while space is returned");
     ensure!(beside.as_secs_f64() <= factor * alone.as_secs_f64() + slack, "p99 {beside:?}, otherwise {alone:?}");
+    Ok(())
+}
+
+/// Both sides of a cut write the same keys. What lost stays while everything else is reclaimed, and can be restored.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()> {
+    let linked = LinkedCluster::start(ClusterOptions { partitions: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
+    let cluster = &linked.cluster;
+    let (a, c) = (cluster.s3("dc-a"), cluster.s3("dc-c"));
+    a.create_bucket(BUCKET).await?;
+    cluster.wait_replicated("dc-b,dc-c", &[])?;
+    sever(linked.around("dc-c"));
+    let is_named = async || {
+        let status = cluster.cli_at("dc-a", &["status"]);
+        status.is_ok_and(|status| String::from_utf8_lossy(&status.stdout).contains("READY; can't reach dc-c"))
+    };
+    wait_until("status to name the datacenter that is cut off", HEALED, is_named).await?;
+    let lost = describing_body("report", 1, 300_000);
+    let headers = [("x-amz-meta-author", "ann"), ("x-amz-server-side-encryption", "AES256")];
+    c.put(BUCKET, "report", "a draft").await?;
+    c.call(Method::PUT, "/space/report", &headers, lost.clone()).await?.ok()?;
+    c.put(BUCKET, "deleted", "lost").await?;
+    for key in ["report", "deleted"] {
+        a.put(BUCKET, key, "won").await?;
+    }
+    linked.heal();
+    cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
+    a.delete(BUCKET, "deleted").await?;
+    // The draft, and both writes of the deleted key. The last of them was superseded after the report.
+    let is_done = async || metric(cluster, "dc-c", "meridian_reclaimed_total").await.is_ok_and(|rows| rows >= 3.0);
+    wait_until("reclaim in the datacenter that has the lost bytes", RETURNED, is_done).await?;
+    all_reclaimed(cluster).await?;
+
+    let listed = cluster.cli_at("dc-a", &["replication", "conflicts", "--json"])?;
+    let listed: Vec<Value> = serde_json::from_slice(&listed.stdout)?;
+    let kept: Vec<&Value> = listed.iter().filter(|conflict| conflict["restore_id"].is_string()).collect();
+    ensure!(kept.len() == 1 && kept[0]["lost_size"] == lost.len(), "{listed:#?}");
+    let id = kept[0]["restore_id"].as_str().unwrap_or_default();
+    let refused = cluster.cli_at("dc-a", &["replication", "restore", "space/deleted", id])?;
+    ensure!(String::from_utf8_lossy(&refused.stderr).contains("not kept"), "{refused:?}");
+    let restored = cluster.cli_at("dc-a", &["replication", "restore", "space/report", id])?;
+    ensure!(restored.status.success(), "{restored:?}");
+    cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
+    for datacenter in ALL {
+        let found = cluster.s3(datacenter).call(Method::GET, "/space/report", &[], Bytes::new()).await?.ok()?;
+        ensure!(found.body == lost, "{datacenter} has other bytes");
+        ensure!(headers.iter().all(|(name, value)| found.header(name) == Some(value)), "{datacenter}: attributes");
+    }
     Ok(())
 }

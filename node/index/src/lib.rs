@@ -16,6 +16,7 @@ mod chunks;
 mod command;
 mod compared_rows;
 mod comparison;
+mod conflict_losers;
 #[cfg(test)]
 mod convergence_tests;
 mod copy_rows;

@@ -12,6 +12,7 @@ use meridian_types::{
 };
 
 use crate::catalog_rows::{BucketRow, StoredBucket};
+pub use crate::conflict_losers::kept_loser;
 use crate::copy_rows::CopyPhase;
 pub use crate::copy_rows::{copied_logs, copied_rows, copy_row};
 use crate::datacenter_rows::DatacenterRow;

@@ -55,6 +55,7 @@ mod remote;
 mod rename;
 mod request_trace;
 mod required_level;
+mod restore;
 mod sealed_texts;
 mod session;
 mod spool;

@@ -6,10 +6,10 @@
 //! Invariants: ordered by the loser's stamp, oldest first; of several records of one loser the one with the greatest
 //! winner is shown, so that the result does not depend on which datacenter is queried.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use meridian_types::{Stamp, Timestamp};
+use meridian_types::{DatacenterId, Stamp, Timestamp};
 use meridian_wire::replication::{Conflict as ConflictMessage, ConflictsReply, ConflictsRequest};
 use meridian_wire::{call, fields};
 
@@ -42,7 +42,22 @@ impl Merged {
             let place = (loser, conflict.bucket.clone(), conflict.key.clone(), conflict.lost.clone());
             match self.found.get(&place) {
                 Some((known, _)) if *known >= winner => {}
-                _ => drop(self.found.insert(place, (winner, conflict))),
+                known => {
+                    // Only the records of this datacenter have one.
+                    let restore_id = conflict.restore_id.clone().or_else(|| known?.1.restore_id.clone());
+                    self.found.insert(place, (winner, Conflict { restore_id, ..conflict }));
+                }
+            }
+        }
+    }
+
+    /// Takes the restore ids from those writes of a datacenter that it has not recorded as losers itself. It has replaced
+    /// them before it knew of their conflict, and deletes their bytes.
+    fn check_restore_ids(&mut self, datacenter: DatacenterId, recorded: &[Stamped]) {
+        let recorded: BTreeSet<Stamp> = recorded.iter().map(|(loser, ..)| *loser).collect();
+        for ((loser, ..), (_, conflict)) in &mut self.found {
+            if loser.datacenter == datacenter && !recorded.contains(loser) {
+                conflict.restore_id = None;
             }
         }
     }
@@ -94,7 +109,10 @@ impl Replication {
         for (source, reply) in others {
             let listed = reply.map_err(|status| reason_of(&status)).and_then(|reply| self.decode(reply));
             match listed {
-                Ok((conflicts, more)) => merged.add(conflicts, more),
+                Ok((conflicts, more)) => {
+                    merged.check_restore_ids(source.id(), &conflicts);
+                    merged.add(conflicts, more);
+                }
                 Err(reason) => {
                     tracing::debug!(datacenter = %source.peer.name, reason, "a datacenter did not list its conflicts");
                     not_asked.push(source.peer.name.to_string());
@@ -146,6 +164,7 @@ impl Replication {
                 lost_etag: row.lost_etag,
                 loser: self.written_at(loser),
                 winner: self.written_at(winner),
+                restore_id: None,
             };
             Ok((loser, winner, conflict))
         });
@@ -164,8 +183,6 @@ impl Replication {
 
 #[cfg(test)]
 mod tests {
-    use meridian_types::DatacenterId;
-
     use super::*;
 
     fn stamp(raw: u64, datacenter: u8) -> Stamp {
@@ -182,6 +199,7 @@ mod tests {
             lost_etag: None,
             loser: at(loser),
             winner: at(winner),
+            restore_id: None,
         };
         (stamp(loser, 1), stamp(winner, 2), conflict)
     }
@@ -197,6 +215,19 @@ mod tests {
         merged.add(vec![lost(5, 11, "a"), lost(6, 8, "c")], false);
         let (page, next) = merged.page(10);
         assert_eq!((shown(&page), next), (vec![(5, 11), (6, 8), (7, 9)], None));
+    }
+
+    #[test]
+    fn a_write_can_be_restored_only_if_its_own_datacenter_knows_that_it_lost() {
+        let kept = |(loser, winner, conflict): Stamped| {
+            (loser, winner, Conflict { restore_id: Some(token_of(loser)), ..conflict })
+        };
+        let (mut merged, of_writer) = (Merged::default(), vec![lost(7, 11, "b")]);
+        merged.add(vec![kept(lost(5, 8, "a")), kept(lost(7, 9, "b"))], false);
+        merged.check_restore_ids(stamp(0, 1).datacenter, &of_writer);
+        merged.add(of_writer, false);
+        let ids: Vec<Option<String>> = merged.page(10).0.into_iter().map(|conflict| conflict.restore_id).collect();
+        assert_eq!(ids, [None, Some(token_of(stamp(7, 1)))]);
     }
 
     #[test]

@@ -24,6 +24,26 @@ pub struct Conflict {
     pub lost_etag: Option<String>,
     pub loser: WrittenAt,
     pub winner: WrittenAt,
+    /// Names the lost write in a `RestoreRequest`; `None` if it is not kept.
+    #[serde(default)]
+    pub restore_id: Option<String>,
+}
+
+/// Makes a write that lost the current object of its key; field names are an interface.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreRequest {
+    pub bucket: String,
+    pub key: String,
+    /// The `restore_id` of the conflict.
+    pub id: String,
+}
+
+impl RestoreRequest {
+    /// The stamp of the lost write; `None` if the id has another form.
+    pub fn loser(&self) -> Option<Stamp> {
+        stamp_of(&self.id)
+    }
 }
 
 /// A stamp in readable form.
@@ -112,14 +132,23 @@ impl Replication {
                 *name == wanted.name
             }
         };
-        let mut rows = Vec::new();
+        let (mut rows, now) = (Vec::new(), self.inner.clock.wall());
         for partition in self.inner.meta.partitions() {
-            rows.extend(wanted_rows(&self.conflicts_view(partition).await?, after, limit, &is_wanted)?);
+            let view = self.conflicts_view(partition).await?;
+            for row in wanted_rows(&view, after, limit, &is_wanted)? {
+                let is_kept = match &row {
+                    ConflictRow::Object { bucket, key, loser, .. } => {
+                        queries::kept_loser(&view, (*bucket, key), *loser, now)?.is_some()
+                    }
+                    ConflictRow::Bucket { .. } | ConflictRow::Setting { .. } => false,
+                };
+                rows.push((row, is_kept));
+            }
         }
-        rows.sort_by_key(ConflictRow::loser);
+        rows.sort_by_key(|(row, _)| row.loser());
         let has_more = rows.len() > limit;
         rows.truncate(limit);
-        let next = if has_more { rows.last().map(|row| token_of(row.loser())) } else { None };
+        let next = if has_more { rows.last().map(|(row, _)| token_of(row.loser())) } else { None };
         Ok(ConflictPage { conflicts: self.shown(rows, &catalog)?, next, not_asked: Vec::new() })
     }
 
@@ -137,10 +166,11 @@ impl Replication {
         }
     }
 
-    fn shown(&self, rows: Vec<ConflictRow>, catalog: &ReadView) -> Result<Vec<Conflict>, ReplicationError> {
+    /// Each row comes with whether its loser is kept.
+    fn shown(&self, rows: Vec<(ConflictRow, bool)>, catalog: &ReadView) -> Result<Vec<Conflict>, ReplicationError> {
         let written = |stamp: Stamp| self.written_at(stamp);
         rows.into_iter()
-            .map(|row| match row {
+            .map(|(row, is_kept)| match row {
                 ConflictRow::Object { bucket, key, winner, loser, lost } => {
                     let name = queries::bucket_by_id(catalog, bucket)?.map(|bucket| bucket.name.to_string());
                     let (lost, lost_size, lost_etag) = match lost {
@@ -155,6 +185,7 @@ impl Replication {
                         lost_etag,
                         loser: written(loser),
                         winner: written(winner),
+                        restore_id: is_kept.then(|| token_of(loser)),
                     })
                 }
                 ConflictRow::Bucket { name, winner, loser, .. } => Ok(Conflict {
@@ -165,6 +196,7 @@ impl Replication {
                     lost_etag: None,
                     loser: written(loser),
                     winner: written(winner),
+                    restore_id: None,
                 }),
                 ConflictRow::Setting { name, setting, winner, loser } => Ok(Conflict {
                     bucket: name.to_string(),
@@ -174,6 +206,7 @@ impl Replication {
                     lost_etag: None,
                     loser: written(loser),
                     winner: written(winner),
+                    restore_id: None,
                 }),
             })
             .collect()

@@ -86,7 +86,7 @@ pub use bulk_server::{ForwardHandler, serve_bulk};
 pub use comparison::{CompareRequest, ComparisonListing, ComparisonRun, DifferenceListing, NodeComparison};
 pub use comparison_worker::CompareConfig;
 pub use config::{PeerDatacenter, PeerNode, ReplicationConfig, ReplicationLimits};
-pub use conflicts::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery};
+pub use conflicts::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery, RestoreRequest};
 pub use copies::{BudgetState, BudgetStatus};
 pub use datacenters::{AddedDatacenter, DatacenterEntry, DatacenterListing};
 pub use drill::{

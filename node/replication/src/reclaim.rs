@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_index::{IndexError, ReclaimName, Reclaimable, queries};
+use meridian_index::{IndexError, ReclaimName, Reclaimable, Superseded, queries};
 use meridian_replicator::FinishedReads;
 use meridian_store::GroupView;
 use meridian_types::{FeatureLevel, Fid, NeedleKey, PartitionId, Timestamp, VolumeId};
@@ -42,6 +42,8 @@ const BATCHES_IN_ROUND_MAX: usize = 40;
 const ROWS_PER_SECOND_MAX: u32 = 20_000;
 /// How long rows whose volumes did not respond are left alone.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the losers of conflicts are looked at again: their keys may have been deleted.
+const LOSERS_INTERVAL: Duration = Duration::from_secs(60);
 /// The queue is read from its start at least this often: a row that lost on its late arrival is before those that were
 /// done already.
 const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(600);
@@ -135,6 +137,44 @@ impl Queue {
     fn restart(&mut self) {
         (self.after, self.is_stuck) = (None, false);
         self.restart_at = Instant::now() + WHOLE_PASS_INTERVAL;
+    }
+}
+
+/// Rows of a queue that are due.
+struct Batch {
+    rows: Vec<Reclaimable>,
+    /// For each row, its needles that are still in use.
+    live: Vec<BTreeSet<(VolumeId, NeedleKey)>>,
+    /// Rows that were left out, because they lost a conflict and can still be restored.
+    losers: usize,
+    /// The last row that was read.
+    last: ReclaimName,
+}
+
+impl Batch {
+    /// `None` if no row behind `after` is due.
+    fn read(
+        view: &GroupView,
+        after: Option<&ReclaimName>,
+        through: Timestamp,
+        now: Timestamp,
+    ) -> Result<Option<Self>, IndexError> {
+        let due = queries::reclaimable_after(view, after, through, ROWS_IN_BATCH)?;
+        let Some(last) = due.last().map(Reclaimable::name) else { return Ok(None) };
+        let has_conflicts = queries::state(view)?.conflicts > 0;
+        let mut batch = Self { rows: Vec::new(), live: Vec::new(), losers: 0, last };
+        for row in due {
+            if has_conflicts
+                && let Superseded::Version(stamp) = row.name().superseded
+                && queries::kept_loser(view, (row.bucket, &row.key), stamp, now)?.is_some()
+            {
+                batch.losers += 1;
+                continue;
+            }
+            batch.live.push(queries::live_chunks(view, &row)?);
+            batch.rows.push(row);
+        }
+        Ok(Some(batch))
     }
 }
 
@@ -258,19 +298,14 @@ impl Worker {
             queue.restart();
         }
         for _ in 0..BATCHES_IN_ROUND_MAX {
-            let after = queue.after.clone();
-            let (rows, live) = self
-                .read(partition, move |view| {
-                    let rows = queries::reclaimable_after(view, after.as_ref(), through, ROWS_IN_BATCH)?;
-                    let live = rows.iter().map(|row| queries::live_chunks(view, row));
-                    let live = live.collect::<Result<Vec<_>, IndexError>>()?;
-                    Ok((rows, live))
-                })
-                .await?;
-            let needles = self.own_needles(&rows, &live);
-            let Some(last) = rows.last().map(Reclaimable::name) else { break };
-            self.admit(rows.len()).await;
-            let failed = self.delete(needles).await;
+            let (after, now) = (queue.after.clone(), self.inner.clock.wall());
+            let batch = self.read(partition, move |view| Batch::read(view, after.as_ref(), through, now)).await?;
+            let Some(Batch { rows, live, losers, last }) = batch else { break };
+            if losers > 0 {
+                queue.restart_at = queue.restart_at.min(Instant::now() + LOSERS_INTERVAL);
+            }
+            self.admit(rows.len() + losers).await;
+            let failed = self.delete(self.own_needles(&rows, &live)).await;
             let is_done = |row: &&Reclaimable| !row.chunks().iter().any(|chunk| failed.contains_key(&chunk.fid.volume));
             let done: Vec<&Reclaimable> = rows.iter().filter(is_done).collect();
             if done.len() < rows.len() && !queue.is_stuck {

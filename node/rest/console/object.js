@@ -141,7 +141,7 @@ function facts(headers) {
     ["ETag", headers.get("etag")?.replaceAll('"', "")],
     ["Encryption", headers.get("x-amz-server-side-encryption")],
     ["Locked until", headers.get("x-amz-object-lock-retain-until-date")],
-    ["Legal hold", headers.get("x-amz-object-lock-legal-hold-status")],
+    ["Legal hold", headers.get("x-amz-object-lock-legal-hold")],
     ["Expires", headers.get("x-amz-expiration")],
     ...[...headers].filter(([name]) => name.startsWith("x-amz-meta-")).map(([name, value]) => [name.slice(11), value]),
   ];

@@ -284,6 +284,18 @@ function deleteBucket(context, bucket) {
   ]);
 }
 
+/** @param {import("./app.js").Context} context @param {any} conflict */
+function restoreLost(context, { bucket, key, restore_id: id, loser }) {
+  openDialog("Restore the write that lost?", () => [
+    h("p", {}, `${key} gets the content that was written in ${loser.datacenter}. Its present content is replaced.`),
+    form([], "Restore", async () => {
+      await context.api.admin("POST", "replication/restore", {}, { bucket, key, id });
+      document.querySelectorAll("dialog").forEach((dialog) => dialog.close()); // the list of conflicts too
+      await context.refresh();
+    }),
+  ]);
+}
+
 /**
  * Writes that lost against concurrent ones.
  * @param {import("./app.js").Context} context @param {string} bucket
@@ -295,17 +307,20 @@ async function conflicts(context, bucket) {
     conflict.key ? h("a", { href: address("object", bucket, conflict.key) }, conflict.key) : "the bucket",
     [conflict.lost, conflict.lost_size ? `, ${size(conflict.lost_size)}` : "", h("small", {}, written(conflict.loser))],
     written(conflict.winner),
+    conflict.restore_id
+      ? h("button.small", { type: "button", onclick: () => restoreLost(context, conflict) }, "Restore")
+      : "",
   ]);
   openDialog(`Conflicts in ${bucket}`, () => [
     h(
       "p.note",
       {},
-      "Two datacenters wrote the same object at the same time. All of them show the later write. With versions, the other one is still among the versions of the object, where it can be restored.",
+      "Two datacenters wrote the same object at the same time. All of them show the later write. The other one can be restored for a week, unless the object is deleted. Buckets with versions keep both.",
     ),
     page.not_asked?.length
       ? h("p", {}, badge("warn", `Those of ${page.not_asked.join(", ")} are missing: it can't be reached.`))
       : null,
-    table(["Object", "Lost", "Won"], rows, "No write has lost."),
+    table(["Object", "Lost", "Won", ""], rows, "No write has lost."),
     page.next
       ? [
           h("p.note", {}, "These are the oldest. The rest:"),

@@ -435,9 +435,10 @@ function importTable(imports) {
     const problem = one.buckets.find((/** @type {any} */ bucket) => bucket.problem)?.problem;
     const left = one.objects_left ? `${counted(one.objects_left, "version")}, ${size(one.bytes_left)}` : "nothing";
     const behind = typeof one.behind_ms === "number" ? span(one.behind_ms) : "unknown";
-    return [h("strong", {}, one.name), badge(severity, problem || text), behind, left, one.source];
+    const [rate, time] = [`${size(one.rate)}/s`, typeof one.left_ms === "number" ? span(one.left_ms) : "unknown"];
+    return [h("strong", {}, one.name), badge(severity, problem || text), behind, left, rate, time, one.source];
   });
-  return table(["Import", "State", "Behind#", "Left#", "From"], rows, "");
+  return table(["Import", "State", "Behind#", "Left#", "Rate#", "Time left#", "From"], rows, "");
 }
 
 /** @param {any} status @param {any[] | null} history @param {import("./app.js").Context} context */

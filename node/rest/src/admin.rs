@@ -19,7 +19,8 @@ use meridian_http_listener::{Places, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_import::Imports;
 use meridian_object::{ObjectError, Objects};
 use meridian_replication::{
-    CONFLICTS_PAGE_MAX, ConflictQuery, Replication, ReplicationError, RetryRequest, VerifyRequest, WaitRequest,
+    CONFLICTS_PAGE_MAX, ConflictQuery, Replication, ReplicationError, RestoreRequest, RetryRequest, VerifyRequest,
+    WaitRequest,
 };
 use meridian_sigv4::{Claim, PayloadHash, SecretKey, Verifier, VerifyError};
 use meridian_types::{BucketName, ObjectKey};
@@ -29,6 +30,7 @@ use serde_json::{Value, json};
 use crate::caller::{Caller, TooMany};
 use crate::history::History;
 use crate::secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
+use crate::users::json_outcome;
 
 /// Longest admin request body, in bytes.
 const BODY_SIZE_MAX: usize = 64 << 10;
@@ -281,6 +283,18 @@ pub(crate) async fn conflicts(State(state): State<AdminState>, query: QueryResul
         Ok(page) => Json(page).into_response(),
         Err(error) => refuse_replication(&error),
     }
+}
+
+pub(crate) async fn restore(State(state): State<AdminState>, body: Bytes) -> Response {
+    let request: RestoreRequest = match serde_json::from_slice(&body) {
+        Ok(request) => request,
+        Err(error) => return refuse(StatusCode::BAD_REQUEST, &format!("the restore request is not valid: {error}")),
+    };
+    let (Ok(bucket), Ok(key), Some(loser)) = (request.bucket.parse(), request.key.parse(), request.loser()) else {
+        return refuse(StatusCode::BAD_REQUEST, "give the bucket, the key and the restore id of a listed conflict");
+    };
+    let restored = state.objects.restore_loser(bucket, key, loser).await;
+    json_outcome(restored.map(|outcome| json!({ "etag": outcome.etag, "size": outcome.size })))
 }
 
 pub(crate) async fn parked(State(state): State<AdminState>) -> Response {

@@ -10,6 +10,7 @@
 //! .../admin/v1/datacenters             what `meridian dc` does                              signed
 //! GET  /admin/v1/replication/status    how far each datacenter is behind                   signed
 //! GET  /admin/v1/replication/conflicts concurrent writes that lost                         signed
+//! POST /admin/v1/replication/restore   makes one of them the current object                signed
 //! GET  /admin/v1/replication/parked    mirrors that are stalled                            signed
 //! GET  /admin/v1/replication/comparison  what differs between datacenters; POST compares now  signed
 //! GET  /admin/v1/replication/backlog   writes that have not arrived in ?to=                signed

@@ -193,6 +193,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         .route("/admin/v1/replication/status", get(admin::replication_status))
         .route("/admin/v1/replication/wait", post(admin::replication_wait))
         .route("/admin/v1/replication/conflicts", get(admin::conflicts))
+        .route("/admin/v1/replication/restore", post(admin::restore))
         .route("/admin/v1/replication/parked", get(admin::parked))
         .route("/admin/v1/replication/parked/retry", post(admin::retry_parked))
         .route("/admin/v1/replication/explain", get(admin::explain))
@@ -259,6 +260,7 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
         Some("/admin/v1/replication/status") => "replication-status",
         Some("/admin/v1/replication/wait") => "replication-wait",
         Some("/admin/v1/replication/conflicts") => "replication-conflicts",
+        Some("/admin/v1/replication/restore") => "replication-restore",
         Some("/admin/v1/replication/parked") => "replication-parked",
         Some("/admin/v1/replication/parked/retry") => "replication-retry",
         Some("/admin/v1/replication/explain") => "replication-explain",

@@ -392,7 +392,7 @@ fn status_of(error: &ObjectError) -> StatusCode {
         },
         ObjectError::NoSuchBucket(_) => StatusCode::NOT_FOUND,
         ObjectError::BucketAlreadyExists(_) | ObjectError::BucketAlreadyOwnedByYou(_) => StatusCode::CONFLICT,
-        ObjectError::InvalidArgument { .. } => StatusCode::BAD_REQUEST,
+        ObjectError::InvalidArgument { .. } | ObjectError::Refused { .. } => StatusCode::BAD_REQUEST,
         ObjectError::Storage(_) => StatusCode::INTERNAL_SERVER_ERROR,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     }

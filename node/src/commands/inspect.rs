@@ -1,23 +1,33 @@
-//! `meridian replication explain`, `conflicts`, `parked list` and `parked retry`.
+//! `meridian replication explain`, `conflicts`, `restore`, `parked list` and `parked retry`.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Result;
 use meridian_env::{Clock, SystemClock};
-use meridian_replication::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, Explanation, ParkedVolume, RetryRequest};
+use meridian_replication::{
+    CONFLICTS_PAGE_MAX, Conflict, ConflictPage, Explanation, ParkedVolume, RestoreRequest, RetryRequest,
+};
+use serde_json::Value;
 
 use super::short_bytes;
+use super::user::show;
 use crate::cli::{ConflictsArgs, ConnectionArgs};
 use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::output::{remark, say, say_json, table};
 
+/// A restore copies the bytes of an object.
+const RESTORE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
+
+fn bucket_and_key(object: &str) -> Result<(&str, &str), UsageError> {
+    let names = object.split_once('/').filter(|(bucket, key)| !bucket.is_empty() && !key.is_empty());
+    names.ok_or_else(|| UsageError(format!("{object:?} is not BUCKET/KEY")))
+}
+
 /// Each datacenter's version of BUCKET/KEY.
 pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> Result<ExitCode> {
-    let (bucket, key) = object
-        .split_once('/')
-        .filter(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
-        .ok_or_else(|| UsageError(format!("{object:?} is not BUCKET/KEY")))?;
+    let (bucket, key) = bucket_and_key(object)?;
     let path = format!("/admin/v1/replication/explain?bucket={}&key={}", encode(bucket), encode(key));
     let explanation: Explanation = AdminClient::connect(connection)?.get(&path).await?;
     if connection.json {
@@ -86,7 +96,7 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
         say_json(&conflicts)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let mut rows = table(&["BUCKET", "KEY", "LOST", "LOSER", "AT", "WINNER", "AT"]);
+    let mut rows = table(&["BUCKET", "KEY", "LOST", "LOSER", "AT", "WINNER", "AT", "RESTORE ID"]);
     for conflict in conflicts {
         rows.add_row(vec![
             conflict.bucket,
@@ -96,10 +106,21 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
             time_of(conflict.loser.at_ms),
             conflict.winner.datacenter,
             time_of(conflict.winner.at_ms),
+            conflict.restore_id.unwrap_or_default(),
         ]);
     }
     say(rows)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Makes a write that lost the current object of BUCKET/KEY.
+pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: String) -> Result<ExitCode> {
+    let (bucket, key) = bucket_and_key(object)?;
+    let request = RestoreRequest { bucket: bucket.to_owned(), key: key.to_owned(), id };
+    let client = AdminClient::connect(connection)?;
+    let restored: Value = client.post("/admin/v1/replication/restore", &request, RESTORE_DEADLINE).await?;
+    let size = short_bytes(restored["size"].as_u64().unwrap_or(0));
+    show(connection, &restored, || format!("Restored {object}, {size}."))
 }
 
 /// The parked mirrors; exit code 1 if there are any.

@@ -28,7 +28,9 @@ pub use comparison::{replication_backlog, replication_verify};
 pub use datacenters::datacenter;
 pub use drill::drill;
 pub use import::import;
-pub use inspect::{replication_conflicts, replication_explain, replication_parked, replication_retry};
+pub use inspect::{
+    replication_conflicts, replication_explain, replication_parked, replication_restore, replication_retry,
+};
 pub use inventory::{node_command, volumes};
 pub use kms::kms;
 pub use repair::repair;

@@ -310,7 +310,10 @@ fn left_under(sealed: &BTreeMap<String, SealedTexts>) -> String {
         true => {
             "copy these objects onto themselves (`aws s3 cp` with the same source and target), delete their old versions"
         }
-        false => "replaced versions are removed when all datacenters have their successors; wait",
+        false => {
+            "replaced versions are removed when all datacenters have their successors, and writes that lost a \
+                  conflict after a week or with their objects (`meridian replication conflicts`); wait"
+        }
     };
     let lines: Vec<String> = lines.collect();
     format!("the oldest cluster key is still needed\n{}\n{advice}, and give the command again", lines.join("\n"))

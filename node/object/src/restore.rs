@@ -1,0 +1,55 @@
+//! Restores a write that lost a conflict: its bytes are copied into a new write of its key (docs/adr/0224).
+//!
+//! Invariants: the new write is encrypted at least as the lost one was; a failure changes nothing.
+
+use meridian_index::{Attributes, Condition, EncryptionMethod, queries};
+use meridian_types::{BucketName, ObjectKey, Stamp};
+
+use crate::checksum::{ALGORITHM_DEFAULT, computed_checksum};
+use crate::read_row::{index_error, read_row};
+use crate::{ObjectError, Objects, PutOutcome, PutRequest, RequestedEncryption};
+
+impl Objects {
+    /// Makes the content and the attributes of the write with the stamp `loser` the current object of its key.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if that write is not kept; `Refused` if it has a customer's key; those of `get` and `put`.
+    pub async fn restore_loser(
+        &self,
+        bucket: BucketName,
+        key: ObjectKey,
+        loser: Stamp,
+    ) -> Result<PutOutcome, ObjectError> {
+        let inner = &self.inner;
+        let id = inner.bucket_for_write(&bucket).await?.id;
+        let view = inner.read(inner.partition(id, &key)).await?;
+        let kept = queries::kept_loser(&view, (id, &key), loser, inner.clock.wall()).map_err(index_error)?;
+        drop(view);
+        let Some(row) = kept.and_then(|version| read_row(key.clone(), version)) else {
+            let reason = "that write is not kept; `meridian replication conflicts` shows those that are".to_owned();
+            return Err(ObjectError::InvalidArgument { argument: "id", reason });
+        };
+        let info = &row.info;
+        let data_key = inner.data_key(id, &key, &info.attributes, None)?;
+        let encryption = match info.attributes.encryption.as_deref().map(|encryption| encryption.method.clone()) {
+            None | Some(EncryptionMethod::Customer) => RequestedEncryption::BucketDefault, // the latter has no data key
+            Some(EncryptionMethod::Managed { .. }) => RequestedEncryption::Managed,
+            Some(EncryptionMethod::Kms { key_id, context, bucket_key, .. }) => {
+                RequestedEncryption::Kms { key_id: Some(key_id), context, bucket_key: Some(bucket_key) }
+            }
+        };
+        let algorithm = info.checksums.first().map_or(ALGORITHM_DEFAULT, |checksum| checksum.algorithm);
+        let (body, finish) = computed_checksum(algorithm, row.open(inner, data_key, 0..info.size).await?);
+        let put = PutRequest {
+            bucket,
+            key,
+            attributes: Attributes { encryption: None, ..info.attributes.clone() },
+            body,
+            length: Some(info.size),
+            content_md5: None,
+            condition: Condition::None,
+            finish: Some(finish),
+        };
+        self.put_with_key(put, encryption).await
+    }
+}
