@@ -306,7 +306,12 @@ impl Slot {
         let partition = self.partition;
         let unavailable = |reason: &str| MetaError::Unavailable { partition, reason: reason.to_owned() };
         self.check_disk()?; // before waiting for a group that has stopped
-        match self.route.read(self.wait).await {
+        // Every node follows the catalog, and its callers go on with the local replica.
+        let view = match partition.is_catalog() {
+            true => self.route.read(self.wait).await,
+            false => self.route.read_here_or_at_leader(self.wait).await,
+        };
+        match view {
             Ok(view) => Ok(view),
             Err(ReadError::NotLeader { leader }) => Err(MetaError::NotLeader { partition, leader }),
             Err(ReadError::NoQuorum) => Err(unavailable("no quorum confirms its leader")),

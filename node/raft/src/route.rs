@@ -36,6 +36,9 @@ const READ_INDEX_DEADLINE: Duration = Duration::from_millis(1500);
 /// The pause before the next search for a leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(40);
 
+/// A read that the replica here has not served in this time is also sent to the leader, and again in this interval.
+const FOLLOWER_WAIT: Duration = Duration::from_millis(500);
+
 /// Reaches one group. Cheap to clone.
 #[derive(Clone)]
 pub struct Route {
@@ -215,6 +218,35 @@ impl Route {
                 return Err(error);
             }
             tokio::time::sleep(LEADER_PAUSE).await;
+        }
+    }
+
+    /// `read`, at the leader if the replica here does not follow it. A replica that was removed from its group gets no
+    /// more entries, and its node learns that only later.
+    ///
+    /// # Errors
+    /// As `read`.
+    pub async fn read_here_or_at_leader(&self, deadline: Duration) -> Result<ReadView, ReadError> {
+        let at_leader = async {
+            loop {
+                tokio::time::sleep(FOLLOWER_WAIT).await;
+                let Some(group) = self.follower().filter(|_| !self.is_serving()) else { continue };
+                let leader = group.leadership().borrow().leader;
+                if let Some(leader) = leader {
+                    self.inner.search.lock().next = leader;
+                }
+                // A node that does not lead names the one that does.
+                for _ in 0..2 {
+                    if let Ok(view) = self.open_view().await {
+                        return ReadView::There(view);
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            view = self.read(deadline) => view,
+            view = at_leader => Ok(view),
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use meridian_env::{ClockConfig, HybridClock};
-use meridian_meta::{GroupMembers, MetaConfig};
+use meridian_meta::{GroupMembers, MetaConfig, ReadView};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
 use meridian_store::{GroupId, SharedMemory, Store};
 use meridian_topology::{GroupNode, GroupPlan, GroupStanding, Member, plan_groups};
@@ -169,6 +169,49 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
             assert!(is_readable(&nodes[3].meta, partition, &key).await, "{key} in {partition}");
         }
     }
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// The node never gets the new plan, so its replica stays although its group has removed it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), Arc::new(Addresses::default()));
+    let members: Vec<_> = (1..=3).map(|node| Member { node: NodeId(node), rack: format!("rack-{node}") }).collect();
+    let (mut plan, partition) = (GroupPlan::first(&members, 1), PartitionId(0));
+    let mut nodes = Vec::new();
+    for node in 1..=4 {
+        nodes.push(Node::start(&directory.path().join(node.to_string()), node, &plan, node < 4, &addresses).await);
+    }
+    put_until_stored(&nodes[0].meta, partition, "first").await;
+    // A leader would have to know the plan to give up its place.
+    let removed = (1..3).find(|index| !nodes[*index].meta.serving(partition)).unwrap();
+    let standing = |index| if index == removed { GroupStanding::Leaving } else { GroupStanding::Member };
+    let node = |index: usize| GroupNode {
+        node: NodeId(index as u32 + 1),
+        rack: format!("rack-{}", index + 1),
+        standing: standing(index),
+    };
+    let listed: Vec<_> = (0..4).map(node).collect();
+    while let Some(next) = plan_groups(&plan, &listed) {
+        plan = next;
+    }
+    (0..4).filter(|index| *index != removed).for_each(|index| nodes[index].meta.apply_plan(&plan));
+
+    let read_at_leader = async {
+        for turn in 0.. {
+            let key = format!("key {turn}");
+            put_until_stored(&nodes[0].meta, partition, &key).await;
+            let Ok(view) = nodes[removed].meta.read(partition).await else { continue };
+            assert!(queries::object(&view, bucket(), &key.parse().unwrap()).unwrap().is_some(), "{key}");
+            if matches!(view, ReadView::There(_)) {
+                return;
+            }
+        }
+    };
+    timeout(TIMEOUT, read_at_leader).await.expect("a read that the leader serves");
+    assert!(nodes[removed].meta.is_here(partition));
     for node in nodes {
         node.stop().await;
     }
