@@ -103,21 +103,29 @@ class Separate:
 
     @contextlib.contextmanager
     def cut(self, name):
-        """Closes the links between a datacenter and the others. All nodes keep running."""
+        """Closes the links between a datacenter and the others. All nodes keep running. Yields the metrics of the cut."""
         self.cli("replication", "status")  # a drill begins only when all links work
         words = ["drill", "--lose", name, "--for", "10m", "--force", "--dir", self.directory]
         line = [self.program, *map(str, words), "--ready-file", str(self.directory / "ready.json")]
         drill = subprocess.Popen(line, stdout=subprocess.DEVNULL)
         try:
-            self.wait(f"{name} is cut off", lambda: self.links_down() == 4)
-            yield
+            yield self.scrape_with_links_down(4)
         finally:
             drill.send_signal(signal.SIGINT)
             drill.wait(READY_DEADLINE_S)
-        self.wait("the links work again", lambda: self.links_down() == 0)
 
-    def links_down(self):
-        return sum(value == "0" for name, value in self.scrape().items() if name.startswith("meridian_replication_link_up"))
+    def scrape_with_links_down(self, count):
+        """The first metrics in which so many links are down. Later ones may differ, while a relay is tried."""
+        series = {}
+
+        def has_count():
+            series.clear()
+            series.update(self.scrape())
+            links = [value for name, value in series.items() if name.startswith("meridian_replication_link_up")]
+            return (len(links), links.count("0")) == (6, count)
+
+        self.wait(f"{count} links are down", has_count)
+        return series
 
     def stop(self, name):
         process = self.processes.pop(name)
@@ -221,10 +229,9 @@ def test_a_healthy_cluster_raises_no_alert(healthy, tmp_path):
 
 
 def test_cut_links_raise_alerts_until_they_heal(separate, healthy, tmp_path):
-    with separate.cut("dc-c"):
-        series = separate.scrape()
-    assert_firing(tmp_path, series, {"MeridianLinkDown": 4})
-    assert_firing(tmp_path, separate.scrape(), {})
+    with separate.cut("dc-c") as series:
+        assert_firing(tmp_path, series, {"MeridianLinkDown": 4})
+    assert_firing(tmp_path, separate.scrape_with_links_down(0), {})
 
 
 def test_a_full_disk_raises_alerts_until_it_has_room(separate, healthy, tmp_path):
@@ -243,8 +250,8 @@ def test_a_full_disk_raises_alerts_until_it_has_room(separate, healthy, tmp_path
     firing = 'count by (alertname, datacenter) (ALERTS{alertstate="firing",alertname=~"MeridianDisk.*"})'
     labels = [f'{{alertname="{name}",datacenter="dc-b"}}' for name in ("MeridianDiskFull", "MeridianDiskNearlyFull")]
     evaluate(tmp_path, series, [(firing, [{"labels": each, "value": 1} for each in labels])])
-    separate.wait("the disk has room", lambda: has_alerts(False) and separate.links_down() == 0)
-    assert_firing(tmp_path, separate.scrape(), {})
+    separate.wait("the disk has room", lambda: has_alerts(False))
+    assert_firing(tmp_path, separate.scrape_with_links_down(0), {})
 
 
 def test_a_stopped_datacenter_raises_alerts(separate, healthy, tmp_path):
