@@ -31,7 +31,7 @@ use crate::{Objects, VersionsPage};
 
 /// Keys of the pages that follow an empty one (S3).
 const PAGE_AFTER_EMPTY: usize = 1000;
-/// The most pages of the old store that one listing reads to learn whether folders are empty. Further folders are listed.
+/// The most pages of the old store that one listing reads to learn whether folders are empty. Others are listed.
 const FOLDER_PAGES_MAX: usize = 16;
 
 /// What this datacenter has under a key, or of the version that a request names.

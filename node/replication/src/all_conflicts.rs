@@ -51,8 +51,8 @@ impl Merged {
         }
     }
 
-    /// Takes the restore ids from those writes of a datacenter that it has not recorded as losers itself. It has replaced
-    /// them before it knew of their conflict, and deletes their bytes.
+    /// Takes the restore ids from those writes of a datacenter that it has not recorded as losers itself. It has
+    /// replaced them before it knew of their conflict, and deletes their bytes.
     fn check_restore_ids(&mut self, datacenter: DatacenterId, recorded: &[Stamped]) {
         let recorded: BTreeSet<Stamp> = recorded.iter().map(|(loser, ..)| *loser).collect();
         for ((loser, ..), (_, conflict)) in &mut self.found {
