@@ -66,7 +66,7 @@ impl World {
         }
         let mut deleted = Vec::new();
         for row in &rows {
-            let live = queries::live_chunks(&group.kv, row).map_err(unreadable)?;
+            let live = meridian_index::LiveChunks::new(&group.kv).and_then(|live| live.of(row)).map_err(unreadable)?;
             let own_chunks = row.chunks().iter().filter(|chunk| chunk.fid.volume.datacenter() == own);
             for chunk in own_chunks.filter(|chunk| !live.contains(&(chunk.fid.volume, chunk.fid.key))) {
                 self.check_unused(place.group, row, chunk)?;

@@ -1,6 +1,7 @@
-//! Renames without moving bytes (`meridian_index`, `moves`): two partitions of one datacenter, whose coordinators fail
-//! between any two steps, while clients write and delete the same keys, the bytes of old versions are reclaimed, and a
-//! search deletes needles without rows. Another datacenter reads the two logs, each at its own speed.
+//! Renames without moving bytes (`meridian_index`, `moves`): three partitions of one datacenter, whose coordinators
+//! fail between any two steps, while clients write and delete the same keys, the bytes of old versions are reclaimed,
+//! and a search deletes needles without rows. Another datacenter reads the logs, each at its own speed. Half of the
+//! runs end with the loss of the first datacenter, and the other one completes its renames.
 //!
 //! This is a small world of its own, beside the datacenters of `World`. Its checks: the bytes of every visible object
 //! are there; when all loans have ended, no two keys have the same bytes; an object without other changes is visible
@@ -11,8 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
-    ChunkRef, Command, Condition, IndexMachine, LoanDecision, LoanName, Machine, ObjectBody, Operation, Outcome,
-    PlantedMachine, Proposal, Reclaimable, RemoteOutcome, Response, VersionMode, queries,
+    ChunkRef, Command, Condition, IndexMachine, LiveChunks, LoanDecision, LoanName, Machine, ObjectBody, OldName,
+    OpenRename, Operation, Outcome, PlantedMachine, Proposal, Reclaimable, RemoteOutcome, Response, VersionMode,
+    queries,
 };
 use meridian_replicator::{Batch, StableTimes};
 use meridian_types::{
@@ -27,6 +29,7 @@ use crate::{Checked, Violation};
 
 /// Small worlds of each seed, and the steps of each.
 const WORLDS: u32 = 8;
+const PARTITIONS: usize = 3;
 const STEPS: u32 = 150;
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const BUCKET: BucketId = BucketId([7; 16]);
@@ -39,17 +42,21 @@ const ENTRIES_MAX: u64 = 8;
 
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
     let mut rng = Rng::new(seed ^ 0x7265_6e61_6d65);
-    for _ in 0..WORLDS {
+    for number in 0..WORLDS {
         let mut world = Renames::new(plant);
         for _ in 0..STEPS {
             world.step(&mut rng, tally)?;
             world.check_bytes(tally)?;
         }
+        if number % 2 == 1 {
+            world.lose_datacenter(&mut rng, tally)?;
+            continue;
+        }
         world.recover(None)?;
-        (0..2).try_for_each(|partition| world.pull(partition, usize::MAX))?;
+        (0..PARTITIONS).try_for_each(|partition| world.pull(partition, usize::MAX))?;
         world.reclaim()?;
         world.check_bytes(tally)?;
-        world.check_owners()?;
+        check_owners(&world.partitions)?;
         world.check_other_datacenter()?;
     }
     Ok(())
@@ -63,6 +70,7 @@ struct Rename {
     version: Stamp,
     lent: Stamp,
     body: ObjectBody,
+    old_names: Vec<OldName>,
     /// Once its outcome is known.
     is_taken: Option<bool>,
     /// Another client has written one of the keys since.
@@ -73,12 +81,23 @@ struct Rename {
 struct Group {
     machine: PlantedMachine<Sown>,
     kv: MemoryKv,
+    requests: u128,
 }
 
 impl Group {
     fn new(datacenter: DatacenterId, partition: u16, plant: Sown) -> Self {
         let machine = IndexMachine { datacenter, partition: PartitionId(partition) };
-        Self { machine: PlantedMachine { machine, plant }, kv: MemoryKv::new() }
+        Self { machine: PlantedMachine { machine, plant }, kv: MemoryKv::new(), requests: 0 }
+    }
+
+    fn propose(&mut self, now: Timestamp, operation: Operation) -> Checked<Outcome> {
+        self.requests += 1;
+        let (request, stamp) =
+            (RequestId(self.requests.to_be_bytes()), Stamp::new(now, self.machine.machine.datacenter));
+        match self.apply(&Command::Local(vec![Proposal { request, stamp, operation }]))? {
+            Response::Local(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
+            other => Err(Violation::new("C2", format!("{other:?} to one proposal"))),
+        }
     }
 
     fn apply(&mut self, command: &Command) -> Checked<Response> {
@@ -93,9 +112,9 @@ impl Group {
 }
 
 struct Renames {
-    partitions: [Group; 2],
+    partitions: [Group; PARTITIONS],
     /// Those of the other datacenter.
-    others: [Group; 2],
+    others: [Group; PARTITIONS],
     running: Vec<Rename>,
     /// The loans whose chunks were taken. The old names do not count any more, although they are still shown.
     taken: BTreeSet<Stamp>,
@@ -103,9 +122,8 @@ struct Renames {
     delayed: Vec<Rename>,
     written: Vec<ChunkRef>,
     deleted: BTreeSet<(VolumeId, NeedleKey)>,
-    requests: u64,
     /// The partitions that a search for unused needles has read, as they were then.
-    views: [Option<MemoryKv>; 2],
+    views: [Option<MemoryKv>; PARTITIONS],
 }
 
 fn own() -> DatacenterId {
@@ -116,44 +134,40 @@ fn key(index: usize) -> ObjectKey {
     KEYS[index].parse().expect("a valid key")
 }
 
+fn index_of(wanted: &ObjectKey) -> usize {
+    KEYS.iter().position(|key| *key == wanted.as_str()).expect("there are no other keys")
+}
+
 fn partition_of(key: usize) -> usize {
-    key % 2
+    key % PARTITIONS
 }
 
 impl Renames {
     fn new(plant: Sown) -> Self {
         let other = DatacenterId::new(2).expect("it is in range");
         Self {
-            partitions: [0, 1].map(|partition| Group::new(own(), partition, plant)),
-            others: [0, 1].map(|partition| Group::new(other, partition, plant)),
+            partitions: [0, 1, 2].map(|partition| Group::new(own(), partition, plant)),
+            others: [0, 1, 2].map(|partition| Group::new(other, partition, plant)),
             running: Vec::new(),
             taken: BTreeSet::new(),
             delayed: Vec::new(),
             written: Vec::new(),
             deleted: BTreeSet::new(),
-            requests: 0,
-            views: [None, None],
+            views: Default::default(),
         }
     }
 
     fn now(&self) -> Checked<Timestamp> {
         let mut now = Timestamp::from_unix_ms(START_MS);
-        for partition in &self.partitions {
+        for partition in self.partitions.iter().chain(&self.others) {
             now = now.max(queries::state(&partition.kv).map_err(unreadable)?.greatest);
         }
         Ok(now.next())
     }
 
     fn propose(&mut self, partition: usize, operation: Operation) -> Checked<Outcome> {
-        self.requests += 1;
-        let mut request = [0; 16];
-        request[8..].copy_from_slice(&self.requests.to_be_bytes());
-        let stamp = Stamp::new(self.now()?, own());
-        let proposal = Proposal { request: RequestId(request), stamp, operation };
-        match self.partitions[partition].apply(&Command::Local(vec![proposal]))? {
-            Response::Local(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
-            other => Err(Violation::new("C2", format!("{other:?} to one proposal"))),
-        }
+        let now = self.now()?;
+        self.partitions[partition].propose(now, operation)
     }
 
     fn step(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
@@ -177,12 +191,12 @@ impl Renames {
             14 => {
                 let now = self.now()?;
                 let to = Timestamp::from_raw(now.raw() - 1 - rng.below(HORIZON_DISTANCE_MAX));
-                let partition = &mut self.partitions[rng.index(2)];
+                let partition = &mut self.partitions[rng.index(PARTITIONS)];
                 partition.apply(&Command::Close(now))?;
                 partition.apply(&Command::RaiseHorizon { to }).map(drop)
             }
-            15 | 16 => self.search(rng.index(2)),
-            _ => self.pull(rng.index(2), rng.between(1, ENTRIES_MAX) as usize),
+            15 | 16 => self.search(rng.index(PARTITIONS)),
+            _ => self.pull(rng.index(PARTITIONS), rng.between(1, ENTRIES_MAX) as usize),
         }
     }
 
@@ -215,9 +229,10 @@ impl Renames {
     }
 
     fn begin(&mut self, from: usize, to: usize, tally: &mut Tally) -> Checked {
-        let kv = &self.partitions[partition_of(from)].kv;
-        let found = queries::object(kv, BUCKET, &key(from)).map_err(unreadable)?;
-        let Some((version, body)) = found.and_then(|row| Some((row.stamp, row.body()?.clone()))) else { return Ok(()) };
+        let Group { kv, machine, .. } = &self.partitions[partition_of(from)];
+        let Some(row) = queries::object(kv, BUCKET, &key(from)).map_err(unreadable)? else { return Ok(()) };
+        let old_names = queries::old_names_planted(machine.plant, kv, own(), &key(from), &row).map_err(unreadable)?;
+        let (version, Some(body), Some(old_names)) = (row.stamp, row.body().cloned(), old_names) else { return Ok(()) };
         let lend = Operation::LendChunks { bucket: BUCKET, key: key(from), version, to: key(to) };
         if let Outcome::Lent { at: Some(lent) } = self.propose(partition_of(from), lend)? {
             tally.add("… renames begun", 1);
@@ -225,7 +240,7 @@ impl Renames {
             self.disturb(to);
             let is_disturbed =
                 self.running.iter().any(|other| [other.from, other.to].iter().any(|k| [from, to].contains(k)));
-            self.running.push(Rename { from, to, version, lent, body, is_taken: None, is_disturbed });
+            self.running.push(Rename { from, to, version, lent, body, old_names, is_taken: None, is_disturbed });
         }
         Ok(())
     }
@@ -263,9 +278,9 @@ impl Renames {
     }
 
     fn take(&mut self, rename: &Rename) -> Checked<bool> {
-        let name = name_of(rename);
+        let (name, old_names) = (name_of(rename), rename.old_names.clone());
         let (body, condition) = (Box::new(rename.body.clone()), Condition::None);
-        let take = Operation::TakeChunks { bucket: BUCKET, key: key(rename.to), body, condition, name };
+        let take = Operation::TakeChunks { bucket: BUCKET, key: key(rename.to), body, condition, name, old_names };
         let outcome = self.propose(partition_of(rename.to), take)?;
         let is_stored = matches!(outcome, Outcome::Stored { .. });
         if is_stored {
@@ -297,10 +312,9 @@ impl Renames {
 
     /// Another node ends the loans that are open, as `finish_left_renames` does. With `rng` it may fail, too.
     fn recover(&mut self, mut rng: Option<&mut Rng>) -> Checked {
-        for partition in 0..2 {
+        for partition in 0..PARTITIONS {
             let loans = queries::open_loans(&self.partitions[partition].kv, usize::MAX).map_err(unreadable)?;
             for loan in loans {
-                let index_of = |wanted: &ObjectKey| KEYS.iter().position(|key| *key == wanted.as_str()).unwrap_or(0);
                 let to = index_of(&loan.row.to);
                 let name = LoanName { from: PartitionId(partition as u16), lent: loan.row.lent };
                 let is_taken = self.decide(partition_of(to), name)?;
@@ -330,15 +344,72 @@ impl Renames {
             partition.apply(&Command::Reclaimed { rows: rows.iter().map(|row| row.name()).collect() })?;
             partition.apply(&stable)?;
         }
-        self.others.iter_mut().try_for_each(|other| other.apply(&stable).map(drop))
+        self.others.iter_mut().try_for_each(|other| other.apply(&stable).map(drop))?;
+        forget_renames(&mut self.partitions, through)?;
+        forget_renames(&mut self.others, through)
     }
 
-    /// Reads a partition for a search for unused needles. The second one ends the search.
+    /// The first datacenter renames an object a few times and is lost. The other one has a part of each log, and leaves
+    /// one name to each object as `dc forget` does.
+    fn lose_datacenter(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+        let (mut from, mut safe) = (rng.index(KEYS.len()), None);
+        if rng.chance(500) {
+            self.recover(None)?;
+            (0..PARTITIONS).try_for_each(|partition| self.pull(partition, usize::MAX))?;
+            safe = visible(&self.others)?.remove(&from);
+        }
+        for _ in 0..rng.between(1, 3) {
+            let to = (from + 1 + rng.index(KEYS.len() - 1)) % KEYS.len();
+            let place = self.running.len();
+            self.begin(from, to, tally)?;
+            while self.running.len() > place {
+                self.advance(place, rng, tally)?;
+            }
+            if visible(&self.partitions)?.contains_key(&from) {
+                break; // its coordinator has failed
+            }
+            from = to;
+        }
+        for partition in (0..PARTITIONS).filter(|_| rng.chance(500)) {
+            self.pull(partition, usize::MAX)?;
+        }
+        let (mut renamed, mut known_through) = (BTreeSet::new(), Timestamp::MAX);
+        for partition in 0..PARTITIONS {
+            let cursor = queries::cursor(&self.others[partition].kv, own()).map_err(unreadable)?;
+            known_through = known_through.min(cursor.applied_through);
+            for OpenRename { row, .. } in open_renames(&self.others[partition], Timestamp::MAX)? {
+                for name in row.old_names {
+                    renamed.insert(name.version);
+                    let (now, old) = (self.now()?, partition_of(index_of(&name.key)));
+                    let remove = Operation::RemoveOldName { bucket: BUCKET, name, chunks: row.chunks.clone() };
+                    self.others[old].propose(now, remove)?;
+                }
+            }
+        }
+        for partition in 0..PARTITIONS {
+            let removed = queries::removed_names(&self.others[partition].kv, own(), known_through, usize::MAX);
+            for name in removed.map_err(unreadable)?.into_iter().filter(|name| !renamed.contains(&name.version)) {
+                let now = self.now()?;
+                self.others[partition].propose(now, Operation::restore_old_name(name))?;
+            }
+        }
+        let objects = visible(&self.others)?;
+        if let Some(safe) = safe.filter(|safe| !objects.values().any(|body| body.etag == safe.etag)) {
+            return Err(broken(format!("{safe:?} was in both datacenters, and is lost with its rename")));
+        }
+        if let Some((key, lost)) = missing(&objects, &self.deleted) {
+            return Err(broken(format!("the survivor shows {key}, whose bytes {lost:?} were deleted")));
+        }
+        check_owners(&self.others)?;
+        self.check_reclaim_by_other()
+    }
+
+    /// Reads a partition for a search for unused needles. The last one ends the search.
     fn search(&mut self, partition: usize) -> Checked {
         self.views[partition] = Some(self.partitions[partition].kv.clone());
-        let [Some(first), Some(second)] = &self.views else { return Ok(()) };
+        let [Some(first), Some(second), Some(third)] = &self.views else { return Ok(()) };
         let (mut horizons, mut closed, mut used) = (Vec::new(), Timestamp::MAX, BTreeSet::new());
-        for view in [first, second] {
+        for view in [first, second, third] {
             horizons.push(queries::horizon(view).map_err(unreadable)?);
             closed = closed.min(queries::state(view).map_err(unreadable)?.closed);
             let mut visit = |chunk: &ChunkRef| used.extend(needles([chunk]));
@@ -348,7 +419,7 @@ impl Renames {
             let behind = self.written.iter().filter(|chunk| horizons.iter().all(|horizon| chunk.stamp <= *horizon));
             self.deleted.extend(needles(behind).filter(|needle| !used.contains(needle)));
         }
-        self.views = [None, None];
+        self.views = Default::default();
         Ok(())
     }
 
@@ -390,26 +461,18 @@ impl Renames {
         Ok(())
     }
 
-    /// No loan is open, so each needle is in one object.
-    fn check_owners(&self) -> Checked {
-        let mut owners = BTreeMap::new();
-        for (index, body) in visible(&self.partitions)? {
-            for needle in needles(&body.chunks) {
-                if let Some(other) = owners.insert(needle, index) {
-                    return Err(broken(format!("{} and {} have the same bytes", KEYS[other], KEYS[index])));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// It has both logs. If the first datacenter was forgotten now, this one would reclaim the bytes itself.
+    /// It has all logs.
     fn check_other_datacenter(&self) -> Checked {
         let objects = visible(&self.others)?;
         if objects != visible(&self.partitions)? {
             return Err(broken(format!("the other datacenter has {objects:?}")));
         }
-        let mut deleted = BTreeSet::new();
+        self.check_reclaim_by_other()
+    }
+
+    /// When the first datacenter is forgotten, the other one reclaims the bytes itself.
+    fn check_reclaim_by_other(&self) -> Checked {
+        let (objects, mut deleted) = (visible(&self.others)?, BTreeSet::new());
         for other in &self.others {
             for row in queries::superseded_after(&other.kv, None, Timestamp::MAX, usize::MAX).map_err(unreadable)? {
                 deleted.extend(dead_needles(&other.kv, &row)?);
@@ -420,6 +483,40 @@ impl Renames {
             None => Ok(()),
         }
     }
+}
+
+/// No rename is in progress, so each needle is in one object.
+fn check_owners(partitions: &[Group; PARTITIONS]) -> Checked {
+    let mut owners = BTreeMap::new();
+    for (index, body) in visible(partitions)? {
+        for needle in needles(&body.chunks) {
+            if let Some(other) = owners.insert(needle, index) {
+                return Err(broken(format!("{} and {} have the same bytes", KEYS[other], KEYS[index])));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn open_renames(group: &Group, through: Timestamp) -> Checked<Vec<OpenRename>> {
+    queries::open_renames(&group.kv, own(), (Timestamp::ZERO, through), usize::MAX).map_err(unreadable)
+}
+
+/// Drops the renames whose old names both datacenters have removed.
+fn forget_renames(partitions: &mut [Group; PARTITIONS], settled: Timestamp) -> Checked {
+    for partition in 0..PARTITIONS {
+        let mut stamps = Vec::new();
+        for OpenRename { stamp, row } in open_renames(&partitions[partition], settled)? {
+            let mut is_complete = true;
+            for name in &row.old_names {
+                let removed_at = queries::removed_at(&partitions[partition_of(index_of(&name.key))].kv, BUCKET, name);
+                is_complete &= removed_at.map_err(unreadable)?.is_some_and(|at| at.timestamp <= settled);
+            }
+            stamps.extend(is_complete.then_some(stamp));
+        }
+        partitions[partition].apply(&Command::ForgetRenames { stamps })?;
+    }
+    Ok(())
 }
 
 fn broken(what: String) -> Violation {
@@ -436,11 +533,11 @@ fn needles<'c>(chunks: impl IntoIterator<Item = &'c ChunkRef>) -> impl Iterator<
 
 /// What is deleted when a row is reclaimed.
 fn dead_needles(kv: &MemoryKv, row: &Reclaimable) -> Checked<Vec<(VolumeId, NeedleKey)>> {
-    let live = queries::live_chunks(kv, row).map_err(unreadable)?;
+    let live = LiveChunks::new(kv).and_then(|live| live.of(row)).map_err(unreadable)?;
     Ok(needles(row.chunks()).filter(|needle| !live.contains(needle)).collect())
 }
 
-fn visible(partitions: &[Group; 2]) -> Checked<BTreeMap<usize, ObjectBody>> {
+fn visible(partitions: &[Group; PARTITIONS]) -> Checked<BTreeMap<usize, ObjectBody>> {
     let mut visible = BTreeMap::new();
     for index in 0..KEYS.len() {
         let row = queries::object(&partitions[partition_of(index)].kv, BUCKET, &key(index)).map_err(unreadable)?;
@@ -470,7 +567,13 @@ mod tests {
         for seed in 0..20 {
             run(seed, Sown(None), &mut tally).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
-        for bug in [Planted::LateMoveAccepted, Planted::MovedBytesReclaimed] {
+        for bug in [
+            Planted::LateMoveAccepted,
+            Planted::MovedBytesReclaimed,
+            Planted::OldNamesNotNoted,
+            Planted::EarlierNamesForgotten,
+            Planted::OldNameNotRestored,
+        ] {
             assert!((0..20).any(|seed| run(seed, Sown(Some(bug)), &mut tally).is_err()), "{bug:?} is not found");
         }
     }

@@ -45,6 +45,7 @@ mod rebuilt_datacenter;
 mod reclaim;
 mod relay;
 mod remote_ack;
+mod renames;
 mod repair;
 mod replica_faults;
 mod replicated_volumes;

@@ -105,6 +105,10 @@ pub(crate) fn apply<P: Plant>(
             apply.move_events(moves)?;
             Response::Done
         }
+        Command::ForgetRenames { stamps } => {
+            stamps.into_iter().for_each(|stamp| apply.view.delete(keys::rename(stamp)));
+            Response::Done
+        }
     };
     apply.put_usage();
     if apply.state != before {

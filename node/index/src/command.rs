@@ -22,6 +22,7 @@ use crate::copy_rows::{CopiedPart, CopyPhase, CopyReason, CopyRow};
 use crate::datacenter_rows::{DatacenterRefusal, DatacenterRow};
 use crate::events::EventMove;
 use crate::moves::{LoanDecision, LoanName};
+use crate::old_names::OldName;
 use crate::reclaim::ReclaimName;
 use crate::rows::{
     BucketHome, Checksum, ObjectBody, ObjectVersion, Original, Part, Row, UploadChecksum, VersionId, VersionKind,
@@ -91,6 +92,9 @@ pub enum Command {
     /// How far webhooks have received the events of this partition (events-wait-for-accept). From feature level 2 on.
     /// The response is `Response::Done`.
     MoveEvents { moves: Vec<EventMove> },
+    /// Every member has removed the old names of the objects with these stamps: drops their rows (`old_names`). From
+    /// feature level 2 on. The response is `Response::Done`.
+    ForgetRenames { stamps: Vec<Stamp> },
 }
 
 /// A row as it should be.
@@ -272,8 +276,8 @@ pub enum Operation {
         version: Stamp,
         to: ObjectKey,
     },
-    /// Stores an object whose chunks are lent by another partition.
-    TakeChunks {
+    /// `TakeChunks` without old names. Only in raft logs that earlier builds have written.
+    TakeChunksV1 {
         bucket: BucketId,
         key: ObjectKey,
         body: Box<ObjectBody>,
@@ -301,6 +305,21 @@ pub enum Operation {
         /// The row has to be this one.
         stamp: Stamp,
     },
+    /// Stores an object whose chunks are lent by another partition. From feature level 2 on, as for the next one.
+    TakeChunks {
+        bucket: BucketId,
+        key: ObjectKey,
+        body: Box<ObjectBody>,
+        condition: Condition,
+        name: LoanName,
+        old_names: Vec<OldName>,
+    },
+    /// Removes the old name of an object whose new name is in this datacenter, unless that was done (`old_names`).
+    RemoveOldName {
+        bucket: BucketId,
+        name: OldName,
+        chunks: Vec<ChunkRef>,
+    },
 }
 
 impl Operation {
@@ -323,6 +342,7 @@ impl Operation {
                 | Self::CreateBucket { .. }
                 | Self::Annotate { .. }
                 | Self::Import { .. }
+                | Self::TakeChunksV1 { .. }
                 | Self::TakeChunks { .. }
         )
     }
@@ -530,6 +550,13 @@ pub enum Mutation {
         version: Stamp,
         row: Box<ObjectVersion>,
         chunks: Vec<ChunkRef>,
+    },
+    /// The null version of a key, with the chunks that its old names had. From feature level 2 on.
+    Renamed {
+        bucket: BucketId,
+        key: ObjectKey,
+        body: Box<ObjectBody>,
+        old_names: Vec<OldName>,
     },
 }
 

@@ -165,7 +165,7 @@ impl CopiedPart {
 }
 
 /// The letters of the rows that are copied, in their order. All others are a datacenter's own, or derive from these.
-const COPIED: &[u8] = b"DMbdfgkoqwz";
+const COPIED: &[u8] = b"DMRbdfgkoqwz";
 
 /// The last copy of this partition, finished or not; `None` if it was never copied.
 ///

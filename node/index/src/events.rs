@@ -222,7 +222,11 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             }
         }
         Mutation::Removed { bucket, key, version } => event(EventKind::Removed, bucket, key, VersionId::Stamp(version)),
-        // The old name of a renamed object; the new one is written by an entry of its own.
+        Mutation::Renamed { bucket, key, body, .. } => {
+            let written = event(EventKind::Written, bucket, key, VersionId::Null)?;
+            Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
+        }
+        // The old name of a renamed object.
         Mutation::Moved { bucket, key, .. } => event(EventKind::Removed, bucket, key, VersionId::Null),
         Mutation::Annotated { bucket, key, row } => {
             let (kind, version) = (annotation_of(&row, stamp)?, row.version);

@@ -36,6 +36,7 @@
 //! M bucket(16) key 00 stamp(9)                      the chunks of this version belong to another key
 //! N stamp(9) row                                    … and since when, by the row of M
 //! A stamp(9) partition(2)                           whether the chunks of a loan were taken
+//! R datacenter(1) timestamp(8)                      the old names of the object that was written with this stamp
 //! B bucket(16)                                      usage: what the bucket stores here
 //! C                                                 the row up to which usage is counted
 //! ```
@@ -336,9 +337,10 @@ pub(crate) fn moved_at(at: Stamp, moved: &[u8]) -> Vec<u8> {
     join(b'N', &[&at.to_bytes(), moved])
 }
 
-/// The row of `moved` in one of `moved_at`.
-pub(crate) fn parse_moved_at(row: &[u8]) -> Option<&[u8]> {
-    row.get(1 + Stamp::LENGTH..)
+/// The stamp and the row of `moved` in one of `moved_at`.
+pub(crate) fn parse_moved_at(row: &[u8]) -> Option<(Stamp, &[u8])> {
+    let (stamp, moved) = row.get(1..)?.split_first_chunk::<{ Stamp::LENGTH }>()?;
+    Some((Stamp::from_bytes(*stamp).ok()?, moved))
 }
 
 /// The start of the rows of `moved_at` above `through`.
@@ -354,6 +356,18 @@ pub(crate) fn decision(lent: Stamp, from: PartitionId) -> Vec<u8> {
 /// The start of the decisions about loans above `through`.
 pub(crate) fn decisions_behind(through: Timestamp) -> Vec<u8> {
     join(b'A', &[&through.raw().saturating_add(1).to_be_bytes()])
+}
+
+/// The old names of the object that a rename has written with this stamp.
+pub(crate) fn rename(stamp: Stamp) -> Vec<u8> {
+    join(b'R', &[&[stamp.datacenter.get()], &stamp.timestamp.raw().to_be_bytes()])
+}
+
+/// The stamp in a row of `rename`.
+pub(crate) fn parse_rename(row: &[u8]) -> Option<Stamp> {
+    let (datacenter, timestamp) = row.get(1..)?.split_first()?;
+    let timestamp = Timestamp::from_raw(u64::from_be_bytes(timestamp.try_into().ok()?));
+    Some(Stamp::new(timestamp, DatacenterId::new(*datacenter).ok()?))
 }
 
 /// `key` is empty for the conflict of a bucket row.

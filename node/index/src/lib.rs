@@ -35,6 +35,7 @@ mod machine;
 mod merge;
 mod moves;
 mod needle_owners;
+mod old_names;
 pub mod queries;
 mod reclaim;
 mod rows;
@@ -84,7 +85,8 @@ pub use machine::{
 pub use merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
 pub use moves::{DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
 pub use needle_owners::{NeedleOwner, needle_owners};
-pub use reclaim::{ReclaimName, Reclaimable, Superseded};
+pub use old_names::{OldName, OpenRename, RemovedName, RenameRow};
+pub use reclaim::{LiveChunks, ReclaimName, Reclaimable, Superseded};
 pub use rows::{
     BucketHome, Checksum, ChecksumAlgorithm, ConflictRow, LostWrite, ObjectBody, ObjectVersion, Original, Part,
     PartSize, PartitionState, ReclaimRow, StableRow, UploadChecksum, UploadRow, VersionId, VersionIdError, VersionKind,

@@ -218,6 +218,9 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
         Mutation::Imported { bucket, key, mode, kind, original } => {
             Some((bucket, key, new(mode.version_id(stamp), Some(original), kind)))
         }
+        Mutation::Renamed { bucket, key, body, .. } => {
+            Some((bucket, key, new(VersionId::Null, None, VersionKind::Object(*body))))
+        }
         Mutation::Removed { bucket, key, version } => {
             Some((bucket, key, new(VersionId::Stamp(version), None, VersionKind::Tombstone)))
         }

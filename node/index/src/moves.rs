@@ -18,9 +18,8 @@
 //! fails, any node ends the loan: `DecideLoan` returns the decision of the new partition, or makes it "not taken", so
 //! that a late `TakeChunks` is refused (`one-owner-after-a-move`, docs/rules.md).
 //!
-//! Loans and decisions exist only in the datacenter that renames. If it were lost, the others could have the entry of
-//! one partition without that of the other, and two names with the same bytes. So objects are renamed like this only
-//! while the cluster has no other datacenter (ADR 0209). One that joins later copies the marks and reads the log.
+//! Loans and decisions exist only in the datacenter that renames. If it is lost, the others complete its renames by the
+//! old names in the log (`old_names`).
 //!
 //! Invariants: while a version is lent, and after it was taken, none of its chunks is reclaimed under the old key; each
 //! chunk is in a row of one of the partitions at any time, so that the search for unused needles finds it; a mark stays
@@ -140,6 +139,12 @@ pub(crate) fn is_elsewhere(
 
 pub(crate) fn is_moved(kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey, version: Stamp) -> Result<bool, IndexError> {
     Ok(kv.get(&keys::moved(bucket, key, version))?.is_some())
+}
+
+/// Whether a partition has any loan or mark.
+pub(crate) fn has_moves(kv: &dyn KvRead) -> Result<bool, IndexError> {
+    // Marks follow the loans directly.
+    Ok(!collect(kv, keys::LOANS, &keys::successor(keys::MOVED.to_vec()), 1, |_, _| Ok(Some(())))?.is_empty())
 }
 
 /// The chunks that another key has, or may get, of the versions of `key` that were written within `ms` of this one.

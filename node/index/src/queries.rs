@@ -23,9 +23,10 @@ use crate::kv::{KvRead, Step};
 pub use crate::list::{ListPage, ListQuery, list};
 use crate::moves::OldMoves;
 pub use crate::moves::{loan, open_loans};
+pub use crate::old_names::{has_renames_before, old_names, old_names_planted, open_renames, removed_at, removed_names};
 pub use crate::reclaim::{
-    Reclaimable, Superseded, has_separate_tombstones, horizon, live_chunks, reclaimable, reclaimable_after,
-    reclaimable_planted, released, removed_ranges, superseded_after, trimmable, trimmed_count, visit_chunks,
+    Reclaimable, Superseded, has_separate_tombstones, horizon, reclaimable, reclaimable_after, reclaimable_planted,
+    released, removed_ranges, superseded_after, trimmable, trimmed_count, visit_chunks,
 };
 use crate::rows::{
     ConflictRow, ObjectVersion, Part, PartitionState, Row, StableRow, UploadRow, VersionId, VersionKind,

@@ -19,7 +19,7 @@ use crate::error::IndexError;
 use crate::events::EventHold;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::moves::{LoanRow, MovedRow, chunks_elsewhere, loan, open_loans};
+use crate::moves::{LoanRow, MovedRow, chunks_elsewhere, has_moves, loan};
 use crate::queries::{collect, decode, read, scan, stable, stable_row, state, trimmed};
 use crate::rows::{ObjectVersion, Part, ReclaimRow, VersionId};
 
@@ -115,7 +115,7 @@ pub fn reclaimable_planted(plant: impl Plant, kv: &dyn KvRead, limit: usize) -> 
 }
 
 /// `reclaimable` behind a row, of rows whose successors are stamped at or below `through`. Without versions that are
-/// lent to another key: their chunks may come back.
+/// lent to another key, or were renamed after `through`: their chunks may come back.
 ///
 /// # Errors
 /// As `reclaimable`.
@@ -125,12 +125,16 @@ pub fn reclaimable_after(
     through: Timestamp,
     limit: usize,
 ) -> Result<Vec<Reclaimable>, IndexError> {
-    let has_loans = !open_loans(kv, 1)?.is_empty();
-    let is_lent = |row: &Reclaimable| match &row.row {
-        ReclaimRow::Version(version) if has_loans => Ok(loan(kv, row.bucket, &row.key, version.stamp)?.is_some()),
+    let has_moves = has_moves(kv)?;
+    let may_come_back = |row: &Reclaimable| match &row.row {
+        ReclaimRow::Version(version) if has_moves => {
+            let mark: Option<MovedRow> = read(kv, &keys::moved(row.bucket, &row.key, version.stamp))?;
+            let is_recent = mark.is_some_and(|mark| mark.moved.timestamp > through);
+            Ok(is_recent || loan(kv, row.bucket, &row.key, version.stamp)?.is_some())
+        }
         ReclaimRow::Version(_) | ReclaimRow::Part { .. } => Ok(false),
     };
-    superseded(kv, after, through.min(stable(kv)?.data), limit, &is_lent)
+    superseded(kv, after, through.min(stable(kv)?.data), limit, &may_come_back)
 }
 
 /// Up to `limit` superseded rows behind `after` whose successors are stamped at or below `through`, in the order of
@@ -162,13 +166,40 @@ fn superseded(
     })
 }
 
-/// The needles of a reclaimable row that something else under its key refers to. There are none, unless a request was
-/// applied twice because the outcome of its first attempt was forgotten (retry-under-request-id): then its successor
-/// has the same chunks.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn live_chunks(kv: &dyn KvRead, found: &Reclaimable) -> Result<BTreeSet<(VolumeId, NeedleKey)>, IndexError> {
+/// Finds the needles of reclaimable rows that are still in use, in one view of a partition.
+pub struct LiveChunks<'v> {
+    kv: &'v dyn KvRead,
+    /// Without renames, each row costs two scans less.
+    has_moves: bool,
+}
+
+impl<'v> LiveChunks<'v> {
+    /// # Errors
+    /// `IndexError` when the store fails.
+    pub fn new(kv: &'v dyn KvRead) -> Result<Self, IndexError> {
+        Ok(Self { kv, has_moves: has_moves(kv)? })
+    }
+
+    /// The needles of a row that something else refers to. There are none, unless the object was renamed, or a request
+    /// was applied twice because the outcome of its first attempt was forgotten (retry-under-request-id): then its
+    /// successor has the same chunks.
+    ///
+    /// # Errors
+    /// `IndexError` when the store fails or a row is damaged.
+    pub fn of(&self, found: &Reclaimable) -> Result<BTreeSet<(VolumeId, NeedleKey)>, IndexError> {
+        let mut chunks = chunks_under_key(self.kv, found)?;
+        if self.has_moves
+            && let ReclaimRow::Version(ObjectVersion { version: VersionId::Null, stamp, .. }) = &found.row
+        {
+            // one-owner-after-a-move: also if the same request was applied again, before or after the move.
+            chunks.extend(chunks_elsewhere(self.kv, (found.bucket, &found.key), *stamp, RETRIES_MS_MAX)?);
+        }
+        Ok(chunks.iter().flat_map(ChunkRef::fids).map(|fid| (fid.volume, fid.key)).collect())
+    }
+}
+
+/// The chunks of the rows that may come from the same request as a reclaimable one.
+fn chunks_under_key(kv: &dyn KvRead, found: &Reclaimable) -> Result<Vec<ChunkRef>, IndexError> {
     let mut chunks = Vec::new();
     match &found.row {
         ReclaimRow::Version(ObjectVersion { version: VersionId::Null, .. }) => {
@@ -191,12 +222,7 @@ pub fn live_chunks(kv: &dyn KvRead, found: &Reclaimable) -> Result<BTreeSet<(Vol
             chunks.extend(row.iter().flat_map(|part| &part.chunks));
         }
     }
-    if let ReclaimRow::Version(ObjectVersion { version: VersionId::Null, stamp, .. }) = &found.row {
-        // one-owner-after-a-move: also if the same request was applied again, before or after the move.
-        chunks.extend(chunks_elsewhere(kv, (found.bucket, &found.key), *stamp, RETRIES_MS_MAX)?);
-    }
-    let fids = chunks.iter().flat_map(ChunkRef::fids);
-    Ok(fids.map(|fid| (fid.volume, fid.key)).collect())
+    Ok(chunks)
 }
 
 /// New rows refer to no needle stamped at or below this time (horizon-before-sweep).

@@ -20,7 +20,7 @@ use meridian_raft::{GroupMembers, Leadership, MemberChange, RaftError, RaftHost,
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_store::{GroupId, GroupView};
 use meridian_topology::GroupPlan;
-use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Timestamp};
+use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Stamp, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -409,6 +409,14 @@ impl Meta {
     /// As `propose`; it may be repeated after any.
     pub async fn move_events(&self, partition: PartitionId, moves: Vec<EventMove>) -> Result<(), MetaError> {
         self.command(partition, Command::MoveEvents { moves }, "the progress of webhooks").await.map(drop)
+    }
+
+    /// Drops the rows of renames whose old names every member has removed, in a partition that this node leads.
+    ///
+    /// # Errors
+    /// As `propose`; it may be repeated after any.
+    pub async fn forget_renames(&self, partition: PartitionId, stamps: Vec<Stamp>) -> Result<(), MetaError> {
+        self.command(partition, Command::ForgetRenames { stamps }, "completed renames").await.map(drop)
     }
 
     /// Proposes a command whose response is `Done`, or says whether more is due.

@@ -1,8 +1,7 @@
 //! Gives an object another key in its bucket, without moving its bytes (`meridian_index`, `moves`).
 //!
-//! That is possible in buckets without versions, while the cluster has no other datacenter: if this one were lost in
-//! between, the others could have two names with the same bytes, and not know it (ADR 0209). In all other cases the
-//! caller copies the object and deletes it (`Ok(None)`).
+//! That is possible in buckets without versions, for objects that were written in this datacenter (ADR 0226). All other
+//! objects are copied and deleted.
 //!
 //! Invariants: the object is whole under at least one of its names at any time; a rename whose coordinator fails is
 //! ended by another node (`finish_left_renames`), in the way in which the partition of the new name has decided; the
@@ -12,8 +11,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use meridian_index::{
-    Attributes, BucketRow, Condition, LoanDecision, LoanName, ObjectBody, ObjectVersion, OpenLoan, Operation, Outcome,
-    VersionMode, queries,
+    Attributes, BucketRow, Condition, EncryptionMethod, LoanDecision, LoanName, ObjectBody, ObjectVersion, OldName,
+    OpenLoan, Operation, Outcome, VersionMode, Wanted, queries,
 };
 use meridian_types::{BucketId, BucketName, FeatureLevel, ObjectKey, PartitionId, Stamp, Timestamp};
 
@@ -23,7 +22,10 @@ use crate::objects::Inner;
 use crate::old_store::is_importing;
 use crate::propose::{meta_error, refusal, unexpected};
 use crate::read_row::index_error;
-use crate::{ObjectError, Objects};
+use crate::{
+    CopyRequest, CopySource, DeleteItem, Directive, EtagMatch, GetRequest, ObjectError, ObjectInfo, Objects,
+    Preconditions, RequestedEncryption,
+};
 
 /// From this level on every datacenter understands renames.
 const RENAME_LEVEL: FeatureLevel = FeatureLevel(2);
@@ -36,6 +38,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 const LEFT_AFTER_MS: u64 = 20_000;
 /// The most loans of a partition that one round ends.
 const LOANS_IN_ROUND_MAX: usize = 512;
+const REPLACED: &str = "the object was replaced while it was renamed";
 
 #[derive(Debug, Clone)]
 pub struct RenameRequest {
@@ -44,6 +47,8 @@ pub struct RenameRequest {
     pub to: ObjectKey,
     /// On the object that is under the new key.
     pub condition: Condition,
+    /// On the object that is renamed.
+    pub source: Preconditions,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,32 +59,76 @@ pub struct RenameOutcome {
 }
 
 impl Objects {
-    /// Returns `None`, and has changed nothing, if the object has to be copied.
+    /// Renames an object. One whose bytes can't stay where they are is copied and deleted, up to 5 GiB. Returns false
+    /// if the old name was written in between: that write stays.
+    ///
+    /// # Errors
+    /// Those of `rename_in_place`, `copy` and `delete`.
+    pub async fn rename(&self, request: RenameRequest) -> Result<bool, ObjectError> {
+        if self.rename_in_place(request.clone()).await?.is_some() {
+            return Ok(true);
+        }
+        let RenameRequest { bucket, from, to, condition, source } = request;
+        let (key, preconditions) = (from.clone(), Preconditions::default());
+        let read =
+            GetRequest { bucket: bucket.clone(), key, version: None, range: None, part_number: None, preconditions };
+        let ObjectInfo { mut attributes, etag, last_modified_unix_ms, .. } = self.head(read).await?.info;
+        source.check_source(&etag, last_modified_unix_ms)?;
+        // Other bytes must not get the ACL and the encryption of these.
+        let preconditions = Preconditions { if_match: Some(EtagMatch::OneOf(vec![etag])), ..Preconditions::default() };
+        let encryption = match attributes.encryption.take().map(|encryption| encryption.method) {
+            Some(EncryptionMethod::Managed { .. }) => RequestedEncryption::Managed,
+            Some(EncryptionMethod::Kms { key_id, context, bucket_key, .. }) => {
+                RequestedEncryption::Kms { key_id: Some(key_id), context, bucket_key: Some(bucket_key) }
+            }
+            Some(EncryptionMethod::Customer) | None => RequestedEncryption::BucketDefault,
+        };
+        let copy = CopyRequest {
+            source: CopySource { bucket: bucket.clone(), key: from.clone(), version: None, preconditions },
+            bucket: bucket.clone(),
+            key: to,
+            metadata: Directive::Copy,
+            tags: Directive::Copy,
+            // Locks stay with the old version: to set them needs other permissions.
+            attributes: Attributes { retention: None, legal_hold: None, ..attributes },
+            condition,
+            changes: false,
+            digest: None,
+        };
+        let (_, copied) = self.copy_with_keys(copy, None, encryption).await.map_err(|error| match error {
+            ObjectError::PreconditionFailed("x-amz-copy-source-If-Match") => ObjectError::Busy(REPLACED),
+            error => error,
+        })?;
+        // Not by its stamp: an object that is being imported gets another one when it arrives.
+        let condition = Condition::Matches(Wanted { etag: Some(copied.etag), ..Wanted::default() });
+        match self.delete(&bucket, DeleteItem { key: from, version: None, condition, bypass_governance: false }).await {
+            Ok(_) | Err(ObjectError::NoSuchKey { .. }) => Ok(true),
+            Err(ObjectError::PreconditionFailed(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Renames an object without moving its bytes. Returns `None`, and has changed nothing, if it has to be copied.
     ///
     /// # Errors
     /// `NoSuchBucket`, `NoSuchKey`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`.
-    pub async fn rename(&self, request: RenameRequest) -> Result<Option<RenameOutcome>, ObjectError> {
+    pub async fn rename_in_place(&self, request: RenameRequest) -> Result<Option<RenameOutcome>, ObjectError> {
         let inner = &self.inner;
-        let RenameRequest { bucket, from, to, condition } = request;
+        let RenameRequest { bucket, from, to, condition, source } = request;
         let bucket = inner.bucket_for_write(&bucket).await?;
         let has_level = inner.buckets.feature_level() >= RENAME_LEVEL;
-        let is_alone = inner.buckets.others_count() == 0;
         // Of a bucket that is being imported, the object may not be here yet.
         let is_plain = bucket.settings.version_mode() == VersionMode::Null && !is_importing(&bucket);
-        if !has_level || !is_alone || !is_plain || from == to {
+        if !has_level || !is_plain || from == to {
             return Ok(None);
         }
         let mut is_lent = false;
         for attempt in 0..ATTEMPTS_MAX {
-            let Some(version) = inner.stored_version(&bucket, &from).await? else {
+            let Some((version, old_names)) = inner.stored_version(&bucket, &from).await? else {
                 return Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: from });
             };
-            let own = inner.config.datacenter;
-            let body = version.body().filter(|body| {
-                let is_own = |chunk: &meridian_index::ChunkRef| chunk.fid.volume.datacenter() == own;
-                version.stamp.datacenter == own && body.chunks.iter().all(is_own)
-            });
-            let Some(body) = body else { return Ok(None) };
+            let Some(body) = version.body().filter(|_| old_names.is_some()) else { return Ok(None) };
+            source.check_source(&body.etag, version.modified_ms())?;
             let attributes = body.attributes_now();
             let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= inner.now_unix_ms());
             // Checked before anything is lent: an object of a customer's key can't be sealed for another name.
@@ -141,9 +190,16 @@ impl Loan {
 }
 
 impl Inner {
-    async fn stored_version(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<Option<ObjectVersion>, ObjectError> {
+    /// The object under a key, and its old names after a rename if that needs no copy.
+    async fn stored_version(
+        &self,
+        bucket: &BucketRow,
+        key: &ObjectKey,
+    ) -> Result<Option<(ObjectVersion, Option<Vec<OldName>>)>, ObjectError> {
         let view = self.read(self.partition(bucket.id, key)).await?;
-        queries::object(&view, bucket.id, key).map_err(index_error)
+        let Some(version) = queries::object(&view, bucket.id, key).map_err(index_error)? else { return Ok(None) };
+        let old_names = queries::old_names(&view, self.config.datacenter, key, &version).map_err(index_error)?;
+        Ok(Some((version, old_names)))
     }
 
     /// Stores the object under its new key and ends the loan.
@@ -155,13 +211,14 @@ impl Inner {
         condition: Condition,
     ) -> Result<Option<RenameOutcome>, ObjectError> {
         // While it is lent, its tags and locks do not change: this is what the new name gets.
-        let version = self.stored_version(bucket, &loan.key).await?.filter(|found| found.stamp == loan.version);
+        let found = self.stored_version(bucket, &loan.key).await?.filter(|(found, _)| found.stamp == loan.version);
+        let found = found.and_then(|(version, old_names)| Some((version.body()?.clone(), old_names?)));
+        let etag = found.as_ref().map(|(body, _)| body.etag.clone()).unwrap_or_default();
         let target = self.partition(bucket.id, &to);
-        let taken = match version.as_ref().and_then(ObjectVersion::body) {
-            None => Err(ObjectError::Busy("the object was replaced while it was renamed")),
-            Some(body) => self.take_body(bucket, &loan, (target, to), condition, body).await,
+        let taken = match found {
+            None => Err(ObjectError::Busy(REPLACED)),
+            Some(found) => self.take_body(bucket, &loan, (target, to), condition, found).await,
         };
-        let etag = version.as_ref().and_then(ObjectVersion::body).map(|body| body.etag.clone()).unwrap_or_default();
         let stamp = match taken {
             Ok(stamp) => {
                 // If this fails, another node ends the loan: the rename is decided.
@@ -190,15 +247,15 @@ impl Inner {
         loan: &Loan,
         (target, to): (PartitionId, ObjectKey),
         condition: Condition,
-        body: &ObjectBody,
+        (body, old_names): (ObjectBody, Vec<OldName>),
     ) -> Result<Stamp, ObjectError> {
         let attributes = self.sealed_for(bucket, (&loan.key, &to), &body.attributes_now())?;
         let attributes = attributes.ok_or(ObjectError::Busy("the object was changed while it was renamed"))?;
-        let body = Box::new(ObjectBody { attributes, annotations: None, ..body.clone() });
+        let body = Box::new(ObjectBody { attributes, annotations: None, ..body });
         // The steps are stamped in their order, as the search for unused needles expects.
         let seen = greatest_stamp(&body.chunks).max(loan.lent.timestamp);
         let (bucket_id, name) = (bucket.id, loan.name());
-        let operation = Operation::TakeChunks { bucket: bucket_id, key: to, body, condition, name };
+        let operation = Operation::TakeChunks { bucket: bucket_id, key: to, body, condition, name, old_names };
         match self.propose(target, operation, seen).await.outcome? {
             Outcome::Stored { stamp, .. } | Outcome::LoanDecided(LoanDecision::Taken(stamp)) => Ok(stamp),
             Outcome::LoanDecided(_) => Err(ObjectError::Busy("the rename took too long")),

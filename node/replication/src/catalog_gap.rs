@@ -71,6 +71,7 @@ fn name_of(mutation: &Mutation) -> Option<String> {
         | Mutation::Removed { .. }
         | Mutation::Annotated { .. }
         | Mutation::Imported { .. }
+        | Mutation::Renamed { .. }
         | Mutation::Moved { .. } => None,
     }
 }

@@ -299,16 +299,19 @@ fn described(mutation: Mutation, name_of: impl Fn(BucketId) -> String) -> DrillW
         size: 0,
         volumes: Vec::new(),
     };
+    let with_body = |write, body: &meridian_index::ObjectBody| {
+        let volumes = body.chunks.iter().map(|chunk| (chunk.fid.volume.get(), chunk.end_offset));
+        DrillWrite { size: body.size, volumes: volumes.collect(), ..write }
+    };
     match mutation {
         Mutation::Object { bucket, key, kind, .. } | Mutation::Imported { bucket, key, kind, .. } => match kind {
-            VersionKind::Object(body) => {
-                let volumes = body.chunks.iter().map(|chunk| (chunk.fid.volume.get(), chunk.end_offset));
-                let volumes = volumes.collect();
-                DrillWrite { size: body.size, volumes, ..write("write", name_of(bucket), key.to_string()) }
-            }
+            VersionKind::Object(body) => with_body(write("write", name_of(bucket), key.to_string()), &body),
             VersionKind::DeleteMarker | VersionKind::Tombstone => write("delete", name_of(bucket), key.to_string()),
         },
         Mutation::Removed { bucket, key, .. } => write("delete version", name_of(bucket), key.to_string()),
+        Mutation::Renamed { bucket, key, body, .. } => {
+            with_body(write("write", name_of(bucket), key.to_string()), &body)
+        }
         Mutation::Moved { bucket, key, .. } => write("rename", name_of(bucket), key.to_string()),
         Mutation::Annotated { bucket, key, .. } => write("change", name_of(bucket), key.to_string()),
         Mutation::Bucket(row) => write("bucket", row.name.to_string(), String::new()),

@@ -401,6 +401,9 @@ impl Replication {
         }
         let mut progress = self.departure(name).await?;
         if progress.waits_for.is_empty() {
+            if !request.dry_run {
+                self.complete_renames_of(name, row.id).await?;
+            }
             progress.waits_for = self.behind_logs(row.id).await?;
         }
         if !progress.waits_for.is_empty() || request.dry_run {
@@ -411,6 +414,15 @@ impl Replication {
         let forgotten = Some(ForgottenAt { incarnation, ends });
         self.change_datacenter(DatacenterRow { state: DatacenterState::Forgotten, forgotten, ..row }, before).await?;
         Ok(DepartureProgress { state: DatacenterState::Forgotten.name().to_owned(), ..progress })
+    }
+
+    /// `one-owner-after-a-move`: the survivors delete the bytes of a datacenter once it is forgotten.
+    async fn complete_renames_of(&self, name: &str, lost: DatacenterId) -> Result<(), ReplicationError> {
+        self.inner.complete_renames_of(lost).await.map_err(|reason| ReplicationError::BadDatacenter {
+            name: name.to_owned(),
+            reason: format!("its last renames can't be completed now: {reason}"),
+            is_conflict: false,
+        })
     }
 
     /// The survivors that have not applied everything that is here of the logs of all survivors, among it all
@@ -484,6 +496,10 @@ impl Replication {
         };
         if request.after.is_none() {
             self.await_others(&request.name, row.id).await?;
+            // First, so that no key falls back to a version whose bytes belong to another one.
+            if !request.dry_run {
+                self.complete_renames_of(&request.name, row.id).await?;
+            }
         }
         let is_lost = |chunk: &ChunkRef| {
             let volume = chunk.fid.volume;

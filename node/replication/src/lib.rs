@@ -62,6 +62,7 @@ mod recent;
 mod reclaim;
 mod relay;
 mod remote;
+mod renames;
 mod repair;
 mod report;
 mod reported_members;

@@ -15,6 +15,7 @@ use meridian_types::{DatacenterId, FeatureLevel, LogPosition, PartitionId, Seque
 use parking_lot::Mutex;
 
 use crate::driver::Inner;
+use crate::reclaim::in_words;
 use crate::report::kept_log;
 
 /// From this level on every node understands the command.
@@ -94,10 +95,6 @@ pub(crate) async fn cut(inner: &Inner, partition: PartitionId) -> Result<(), Str
         }
     }
     Ok(())
-}
-
-fn in_words(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }
 
 #[cfg(test)]

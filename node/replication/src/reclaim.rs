@@ -11,14 +11,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_index::{IndexError, ReclaimName, Reclaimable, Superseded, queries};
+use meridian_index::{IndexError, LiveChunks, ReclaimName, Reclaimable, Superseded, queries};
 use meridian_replicator::FinishedReads;
 use meridian_store::GroupView;
-use meridian_types::{FeatureLevel, Fid, NeedleKey, PartitionId, Timestamp, VolumeId};
+use meridian_types::{FeatureLevel, Fid, Incarnation, NeedleKey, PartitionId, Timestamp, VolumeId};
 use meridian_volume_replicas::{KEYS_IN_CALL_MAX, Replicas};
 use meridian_wire::fields::detail;
 use meridian_wire::replication::StatusReply;
@@ -39,7 +39,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 const ROWS_IN_BATCH: usize = 1024;
 const BATCHES_IN_ROUND_MAX: usize = 40;
 /// The most rows per second over the partitions that this node leads.
-const ROWS_PER_SECOND_MAX: u32 = 20_000;
+const ROWS_PER_SECOND_MAX: u32 = 50_000;
 /// How long rows whose volumes did not respond are left alone.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the losers of conflicts are looked at again: their keys may have been deleted.
@@ -118,7 +118,6 @@ impl ReclaimState {
 
 /// The progress in one partition.
 struct Queue {
-    reads: FinishedReads,
     /// The last row that was looked at.
     after: Option<ReclaimName>,
     /// When the queue is read from its start again.
@@ -130,7 +129,7 @@ struct Queue {
 impl Queue {
     fn new() -> Self {
         let restart_at = Instant::now() + WHOLE_PASS_INTERVAL;
-        Self { reads: FinishedReads::default(), after: None, restart_at, is_stuck: false }
+        Self { after: None, restart_at, is_stuck: false }
     }
 
     /// Begins the next pass.
@@ -143,8 +142,8 @@ impl Queue {
 /// Rows of a queue that are due.
 struct Batch {
     rows: Vec<Reclaimable>,
-    /// For each row, its needles that are still in use.
-    live: Vec<BTreeSet<(VolumeId, NeedleKey)>>,
+    /// Those of the rows' needles that are in volumes of this datacenter or of a forgotten one, and not in use.
+    needles: BTreeMap<VolumeId, Needles>,
     /// Rows that were left out, because they lost a conflict and can still be restored.
     losers: usize,
     /// The last row that was read.
@@ -154,15 +153,16 @@ struct Batch {
 impl Batch {
     /// `None` if no row behind `after` is due.
     fn read(
+        inner: &Inner,
         view: &GroupView,
         after: Option<&ReclaimName>,
         through: Timestamp,
-        now: Timestamp,
     ) -> Result<Option<Self>, IndexError> {
         let due = queries::reclaimable_after(view, after, through, ROWS_IN_BATCH)?;
         let Some(last) = due.last().map(Reclaimable::name) else { return Ok(None) };
-        let has_conflicts = queries::state(view)?.conflicts > 0;
-        let mut batch = Self { rows: Vec::new(), live: Vec::new(), losers: 0, last };
+        let (has_conflicts, now) = (queries::state(view)?.conflicts > 0, inner.clock.wall());
+        let live = LiveChunks::new(view)?;
+        let mut batch = Self { rows: Vec::new(), needles: BTreeMap::new(), losers: 0, last };
         for row in due {
             if has_conflicts
                 && let Superseded::Version(stamp) = row.name().superseded
@@ -171,10 +171,30 @@ impl Batch {
                 batch.losers += 1;
                 continue;
             }
-            batch.live.push(queries::live_chunks(view, &row)?);
+            batch.add_needles(inner, &live, &row)?;
             batch.rows.push(row);
         }
         Ok(Some(batch))
+    }
+
+    fn add_needles(&mut self, inner: &Inner, live: &LiveChunks<'_>, row: &Reclaimable) -> Result<(), IndexError> {
+        let is_deleted_here = |owner| owner == inner.own() || inner.departures.adopted.contains(owner);
+        let chunks = row.chunks().iter().filter(|chunk| is_deleted_here(chunk.fid.volume.datacenter()));
+        let mut chunks = chunks.peekable();
+        if chunks.peek().is_none() {
+            return Ok(());
+        }
+        let live = live.of(row)?;
+        for chunk in chunks {
+            let of_volume = self.needles.entry(chunk.fid.volume).or_default();
+            of_volume.end_offset = of_volume.end_offset.max(chunk.end_offset);
+            let dead = chunk.fids().filter(|fid| !live.contains(&(fid.volume, fid.key)));
+            match chunk.fid.volume.datacenter() == inner.own() {
+                true => of_volume.keys.extend(dead.map(|fid| fid.key)),
+                false => of_volume.of_mirror.extend(dead),
+            }
+        }
+        Ok(())
     }
 }
 
@@ -192,31 +212,19 @@ struct Worker {
     replicas: Replicas,
     /// When the next batch may begin.
     free_at: Mutex<Instant>,
+    /// For each partition that this node leads, up to which stamp no read needs superseded rows any more.
+    unread: Mutex<BTreeMap<PartitionId, Timestamp>>,
+    /// The renames of earlier incarnations of this datacenter are complete.
+    has_completed_renames: AtomicBool,
 }
 
 impl Replication {
     /// Works the reclaim queues off; never returns.
     pub async fn reclaim(self, replicas: Replicas) {
-        let worker = Worker { inner: self.inner, replicas, free_at: Mutex::new(Instant::now()) };
-        let (mut queues, mut compactions) = (BTreeMap::new(), BTreeMap::new());
-        loop {
-            tokio::time::sleep(ROUND_INTERVAL).await;
-            let inner = &worker.inner;
-            let stable_data = inner.stable.lock().times().data;
-            // A full disk is no reason to wait: this makes room on it.
-            if inner.control.feature_level() < RECLAIM_LEVEL || !inner.control.is_led() {
-                continue;
-            }
-            let led: BTreeSet<PartitionId> =
-                inner.meta.partitions().filter(|partition| inner.meta.serving(*partition)).collect();
-            queues.retain(|partition, _| led.contains(partition));
-            inner.reclaim.waiting.lock().retain(|partition, _| led.contains(partition));
-            for partition in &led {
-                queues.entry(*partition).or_insert_with(Queue::new);
-            }
-            join_all(queues.iter_mut().map(|(partition, queue)| worker.round(*partition, queue, stable_data))).await;
-            compact(inner, &mut compactions).await;
-        }
+        let (free_at, unread) = (Mutex::new(Instant::now()), Mutex::default());
+        let worker = Worker { inner: self.inner, replicas, free_at, unread, has_completed_renames: false.into() };
+        // A round or a compaction can take a minute. The wait for reads must not begin that much later.
+        futures::join!(worker.follow_reads(), worker.work(), compact(&worker.inner));
     }
 
     /// What waits for reclaim in this datacenter, and why.
@@ -250,17 +258,54 @@ impl Inner {
 }
 
 impl Worker {
-    async fn round(&self, partition: PartitionId, queue: &mut Queue, stable_data: Timestamp) {
+    fn led(&self) -> BTreeSet<PartitionId> {
+        self.inner.meta.partitions().filter(|partition| self.inner.meta.serving(*partition)).collect()
+    }
+
+    /// Keeps `unread` up to date; never returns.
+    async fn follow_reads(&self) {
+        let mut reads: BTreeMap<PartitionId, FinishedReads> = BTreeMap::new();
+        loop {
+            tokio::time::sleep(ROUND_INTERVAL).await;
+            let (led, stable_data) = (self.led(), self.inner.stable.lock().times().data);
+            reads.retain(|partition, _| led.contains(partition));
+            let unread = led.into_iter().filter_map(|partition| {
+                // Nothing that is still to be applied here supersedes a row at or below the closed timestamp.
+                // Stable-data alone does not say that in a cluster of one datacenter.
+                let closed = queries::state(&self.inner.meta.local_view(partition).ok()?).ok()?.closed;
+                let reads = reads.entry(partition).or_default();
+                Some((partition, reads.advance(self.inner.monotonic_ms(), stable_data.min(closed))))
+            });
+            *self.unread.lock() = unread.collect();
+        }
+    }
+
+    /// Never returns.
+    async fn work(&self) {
+        let (inner, mut queues) = (&self.inner, BTreeMap::new());
+        loop {
+            tokio::time::sleep(ROUND_INTERVAL).await;
+            // A full disk is no reason to wait: this makes room on it.
+            if inner.control.feature_level() < RECLAIM_LEVEL || !inner.control.is_led() {
+                continue;
+            }
+            let led = self.led();
+            queues.retain(|partition, _| led.contains(partition));
+            inner.reclaim.waiting.lock().retain(|partition, _| led.contains(partition));
+            for partition in &led {
+                queues.entry(*partition).or_insert_with(Queue::new);
+            }
+            join_all(queues.iter_mut().map(|(partition, queue)| self.round(*partition, queue))).await;
+        }
+    }
+
+    async fn round(&self, partition: PartitionId, queue: &mut Queue) {
         let outcome = async {
-            // Nothing that is still to be applied here supersedes a row at or below the closed timestamp. Stable-data
-            // alone does not say that in a cluster of one datacenter.
-            let view = self.inner.meta.local_view(partition).map_err(in_words)?;
-            let closed = queries::state(&view).map_err(in_words)?.closed;
-            drop(view);
-            let through = queue.reads.advance(self.inner.monotonic_ms(), stable_data.min(closed));
             self.separate_tombstones(partition).await?;
             self.count_usage(partition).await?;
-            self.work_off(partition, queue, through).await?;
+            if self.has_completed_renames(partition).await? {
+                self.work_off(partition, queue).await?;
+            }
             self.trim(partition).await?;
             log_cuts::cut(&self.inner, partition).await?;
             self.count(partition, queue).await
@@ -293,19 +338,42 @@ impl Worker {
         Ok(())
     }
 
-    async fn work_off(&self, partition: PartitionId, queue: &mut Queue, through: Timestamp) -> Result<(), String> {
+    /// `one-owner-after-a-move`: a datacenter that has lost some of its entries may have two names with the same bytes.
+    async fn has_completed_renames(&self, partition: PartitionId) -> Result<bool, String> {
+        let state = queries::state(&self.inner.meta.local_view(partition).map_err(in_words)?).map_err(in_words)?;
+        if state.incarnation == Incarnation(0) || self.has_completed_renames.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
+        // Rows are due only when every partition has begun to copy what it has lost.
+        if self.unread(partition) == Timestamp::ZERO {
+            return Ok(false);
+        }
+        let is_complete = !self.inner.has_renames_before(state.incarnation).await?;
+        self.has_completed_renames.fetch_or(is_complete, Ordering::Relaxed);
+        if !is_complete {
+            let problem = "renames from before the loss of disks are being completed";
+            *self.inner.reclaim.problem.lock() = Some(problem.to_owned());
+        }
+        Ok(is_complete)
+    }
+
+    fn unread(&self, partition: PartitionId) -> Timestamp {
+        self.unread.lock().get(&partition).copied().unwrap_or(Timestamp::ZERO)
+    }
+
+    async fn work_off(&self, partition: PartitionId, queue: &mut Queue) -> Result<(), String> {
         if Instant::now() >= queue.restart_at {
             queue.restart();
         }
         for _ in 0..BATCHES_IN_ROUND_MAX {
-            let (after, now) = (queue.after.clone(), self.inner.clock.wall());
-            let batch = self.read(partition, move |view| Batch::read(view, after.as_ref(), through, now)).await?;
-            let Some(Batch { rows, live, losers, last }) = batch else { break };
+            let (after, through, inner) = (queue.after.clone(), self.unread(partition), Arc::clone(&self.inner));
+            let batch = self.read(partition, move |view| Batch::read(&inner, view, after.as_ref(), through)).await?;
+            let Some(Batch { rows, needles, losers, last }) = batch else { break };
             if losers > 0 {
                 queue.restart_at = queue.restart_at.min(Instant::now() + LOSERS_INTERVAL);
             }
             self.admit(rows.len() + losers).await;
-            let failed = self.delete(self.own_needles(&rows, &live)).await;
+            let failed = self.delete(needles).await;
             let is_done = |row: &&Reclaimable| !row.chunks().iter().any(|chunk| failed.contains_key(&chunk.fid.volume));
             let done: Vec<&Reclaimable> = rows.iter().filter(is_done).collect();
             if done.len() < rows.len() && !queue.is_stuck {
@@ -335,33 +403,6 @@ impl Worker {
     ) -> Result<T, String> {
         let view = self.inner.meta.local_view(partition).map_err(in_words)?;
         tokio::task::spawn_blocking(move || read(&view)).await.map_err(in_words)?.map_err(in_words)
-    }
-
-    /// The needles of these rows that are in volumes of this datacenter or of a forgotten one, without those that are
-    /// still in use.
-    fn own_needles(
-        &self,
-        rows: &[Reclaimable],
-        live: &[BTreeSet<(VolumeId, NeedleKey)>],
-    ) -> BTreeMap<VolumeId, Needles> {
-        let mut needles: BTreeMap<VolumeId, Needles> = BTreeMap::new();
-        for (row, live) in rows.iter().zip(live) {
-            for chunk in row.chunks() {
-                let owner = chunk.fid.volume.datacenter();
-                let is_own = owner == self.inner.own();
-                if !is_own && !self.inner.departures.adopted.contains(owner) {
-                    continue;
-                }
-                let of_volume = needles.entry(chunk.fid.volume).or_default();
-                of_volume.end_offset = of_volume.end_offset.max(chunk.end_offset);
-                let dead = chunk.fids().filter(|fid| !live.contains(&(fid.volume, fid.key)));
-                match is_own {
-                    true => of_volume.keys.extend(dead.map(|fid| fid.key)),
-                    false => of_volume.of_mirror.extend(dead),
-                }
-            }
-        }
-        needles
     }
 
     /// Deletes needles on all replicas. Returns the volumes where that failed, with the reasons.
@@ -454,8 +495,16 @@ struct Compaction {
     trimmed: u64,
 }
 
-/// Returns the space of removed rows, on leaders and followers alike.
-async fn compact(inner: &Arc<Inner>, compactions: &mut BTreeMap<PartitionId, Compaction>) {
+/// Returns the space of removed rows, on leaders and followers alike; never returns.
+async fn compact(inner: &Arc<Inner>) {
+    let mut compactions = BTreeMap::new();
+    loop {
+        tokio::time::sleep(ROUND_INTERVAL).await;
+        compact_due(inner, &mut compactions).await;
+    }
+}
+
+async fn compact_due(inner: &Arc<Inner>, compactions: &mut BTreeMap<PartitionId, Compaction>) {
     for partition in inner.meta.partitions() {
         let Ok(view) = inner.meta.local_view(partition) else { continue };
         let Ok(trimmed) = queries::trimmed_count(&view, inner.own()) else { continue };
@@ -474,6 +523,6 @@ async fn compact(inner: &Arc<Inner>, compactions: &mut BTreeMap<PartitionId, Com
     }
 }
 
-fn in_words(error: impl std::fmt::Display) -> String {
+pub(crate) fn in_words(error: impl std::fmt::Display) -> String {
     error.to_string()
 }

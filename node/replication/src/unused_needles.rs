@@ -26,7 +26,7 @@ use meridian_volume_replicas::Replicas;
 use tokio::time::Instant;
 
 use crate::driver::Replication;
-use crate::reclaim::RECLAIM_LEVEL;
+use crate::reclaim::{RECLAIM_LEVEL, in_words};
 
 /// A search begins this often while a write may take its longest time, and within these limits.
 const SEARCHES_IN_WRITE: u32 = 4;
@@ -269,8 +269,4 @@ fn used_in(partition: PartitionId, view: &ReadView, mut used: Used) -> Result<(T
     });
     visited.map_err(in_words)?;
     Ok((horizon, state.closed, used))
-}
-
-fn in_words(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }

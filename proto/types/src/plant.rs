@@ -95,6 +95,12 @@ pub enum Planted {
     LateMoveAccepted,
     /// The bytes of an object that was renamed are reclaimed with its old name (one-owner-after-a-move).
     MovedBytesReclaimed,
+    /// A datacenter that receives the new name of an object does not note its old names (one-owner-after-a-move).
+    OldNamesNotNoted,
+    /// An object that is renamed twice names only the last of its old names (one-owner-after-a-move).
+    EarlierNamesForgotten,
+    /// An old name stays removed although the new one was lost with its datacenter (one-owner-after-a-move).
+    OldNameNotRestored,
 }
 
 impl Planted {
@@ -139,6 +145,9 @@ impl Planted {
         Planted::ImportOverwritesWrites,
         Planted::LateMoveAccepted,
         Planted::MovedBytesReclaimed,
+        Planted::OldNamesNotNoted,
+        Planted::EarlierNamesForgotten,
+        Planted::OldNameNotRestored,
     ];
 }
 

@@ -55,6 +55,7 @@ pub enum RecordKind {
     LoanRow = 91,
     MovedRow = 92,
     DecisionRow = 93,
+    RenameRow = 94,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -22,6 +22,7 @@ use crate::keys;
 use crate::kv::KvRead;
 use crate::machine::MachineError;
 use crate::moves::MovedRow;
+use crate::old_names::{RenameRow, are_valid};
 use crate::queries;
 use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionKind, WriteFreezeRow};
 use crate::user_rows::{GroupRow, UserRow};
@@ -53,6 +54,10 @@ enum Copied {
         version: Stamp,
         row: MovedRow,
     },
+    Rename {
+        stamp: Stamp,
+        row: RenameRow,
+    },
     Bucket(Box<StoredBucket>),
     /// Leads from the id of a bucket to its name, also for earlier buckets of that name.
     BucketName(Bytes),
@@ -74,6 +79,7 @@ impl Copied {
             | Self::Conflict { .. }
             | Self::WriteFreeze { .. }
             | Self::Moved { .. }
+            | Self::Rename { .. }
             | Self::BucketName(_) => Timestamp::ZERO,
         }
     }
@@ -234,6 +240,10 @@ impl<P: Plant> Apply<'_, '_, P> {
                 let (bucket, key, version) = keys::parse_moved(place).ok_or_else(misplaced)?;
                 Ok(Copied::Moved { bucket, key, version, row: decoded(value)? })
             }
+            b'R' => {
+                let (stamp, row): (_, RenameRow) = (keys::parse_rename(place).ok_or_else(misplaced)?, decoded(value)?);
+                are_valid(&row.old_names, stamp).then_some(Copied::Rename { stamp, row }).ok_or_else(misplaced)
+            }
             b'b' => {
                 let stored: StoredBucket = decoded(value)?;
                 let is_derived = stored.row.derived_id() == Some(stored.row.id);
@@ -284,6 +294,10 @@ impl<P: Plant> Apply<'_, '_, P> {
             Copied::Conflict { bucket, key, row } => self.record_conflict(bucket, &key, &row),
             Copied::Moved { bucket, key, version, row } => {
                 self.put_moved(bucket, &key, version, &row);
+                Ok(())
+            }
+            Copied::Rename { stamp, row } => {
+                self.view.put(keys::rename(stamp), row.to_record());
                 Ok(())
             }
             Copied::WriteFreeze { bucket, row } => self.merge_write_freeze(bucket, &row),

@@ -4,14 +4,16 @@
 //! Invariants: a fall-back that was planned on another version than the present one changes nothing; the returned
 //! version leaves the reclaim queue in the same write set, in every datacenter.
 
-use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
+use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 
 use crate::apply::Apply;
+use crate::apply::moves::{end_of_loan, is_end_of_loan};
 use crate::command::{Mutation, Operation, Outcome};
 use crate::lost_versions::{LostVersion, replacement, superseded_by};
 use crate::machine::MachineError;
+use crate::old_names::RemovedName;
 use crate::queries;
-use crate::reclaim::ReclaimName;
+use crate::reclaim::{ReclaimName, Superseded};
 use crate::rows::{ObjectVersion, ReclaimRow, VersionId, VersionKind};
 
 impl Operation {
@@ -24,6 +26,14 @@ impl Operation {
             lost: lost.version.stamp,
             to: lost.falls_back_name().map(Box::new),
         }
+    }
+
+    /// Returns an object to its old name, because its new one was lost with its datacenter. Changes nothing if the old
+    /// name was written since.
+    pub fn restore_old_name(RemovedName { bucket, key, version, .. }: RemovedName) -> Self {
+        let lost = end_of_loan(version);
+        let to = ReclaimName { superseding: lost, bucket, key: key.clone(), superseded: Superseded::Version(version) };
+        Self::FallBack { bucket, key, version: VersionId::Null, lost, to: Some(Box::new(to)) }
     }
 }
 
@@ -42,7 +52,12 @@ impl<P: Plant> Apply<'_, '_, P> {
             Some(refusal) => return Ok(refusal),
         }
         let existing = queries::version_row(self.view, bucket, &key, version)?;
-        let Some(existing) = existing.filter(|row| row.stamp == lost && row.kind.is_visible()) else {
+        let is_old_name = |row: &ObjectVersion| match to.as_ref().map(|to| to.superseded) {
+            Some(Superseded::Version(old)) => is_end_of_loan(row, old) && !self.plant.has(Planted::OldNameNotRestored),
+            Some(Superseded::Part { .. }) | None => false,
+        };
+        let Some(existing) = existing.filter(|row| row.stamp == lost && (row.kind.is_visible() || is_old_name(row)))
+        else {
             return Ok(Outcome::NoSuchVersion);
         };
         let outcome = Outcome::Stored { stamp, version, replaced: true };

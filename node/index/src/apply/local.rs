@@ -103,9 +103,13 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             Operation::Traced { .. } => Outcome::Misdirected, // it has one trace context
             Operation::LendChunks { bucket, key, version, to } => self.lend_chunks(stamp, bucket, &key, version, to)?,
-            Operation::TakeChunks { bucket, key, body, condition, name } => {
-                self.take_chunks(stamp, (bucket, key), *body, &condition, name)?
+            Operation::TakeChunksV1 { bucket, key, body, condition, name } => {
+                self.take_chunks(stamp, (bucket, key), *body, &condition, (name, Vec::new()))?
             }
+            Operation::TakeChunks { bucket, key, body, condition, name, old_names } => {
+                self.take_chunks(stamp, (bucket, key), *body, &condition, (name, old_names))?
+            }
+            Operation::RemoveOldName { bucket, name, chunks } => self.remove_old_name(stamp, bucket, name, chunks)?,
             Operation::DecideLoan { name } => self.decide_loan(stamp, name)?,
             Operation::EndLoan { bucket, key, version, lent, is_taken } => {
                 self.end_loan(stamp, (bucket, key), version, lent, is_taken)?
@@ -179,7 +183,9 @@ impl Operation {
             | Operation::RemoveImported { .. }
             | Operation::Withdraw { .. }
             | Operation::LendChunks { .. }
+            | Operation::TakeChunksV1 { .. }
             | Operation::TakeChunks { .. }
+            | Operation::RemoveOldName { .. }
             | Operation::DecideLoan { .. }
             | Operation::EndLoan { .. }
             | Operation::Annotate { .. } => false,

@@ -4,7 +4,7 @@
 //! the version that was moved, so that every other write of that key wins against it, in each datacenter.
 
 use meridian_replicator::OriginCursor;
-use meridian_types::{BucketId, DatacenterId, ObjectKey, Plant, Planted, Stamp, Timestamp};
+use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::objects::New;
@@ -18,6 +18,7 @@ use crate::lost_versions::FALL_BACK_DATACENTER;
 use crate::machine::MachineError;
 use crate::moves::{DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten};
 use crate::moves::{is_moved, loan};
+use crate::old_names::{OldName, RenameRow, old_names};
 use crate::queries;
 use crate::rows::{ObjectBody, ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 
@@ -37,17 +38,14 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(Outcome::Lent { at: None });
         }
         let existing = queries::object_row(self.view, bucket, key)?;
-        let existing = existing.filter(|row| row.stamp == version && row.version == VersionId::Null);
-        let Some(ObjectVersion { kind: VersionKind::Object(body), origin, .. }) = existing else {
+        let Some(existing) = existing.filter(|row| row.stamp == version) else { return Ok(Outcome::NoSuchVersion) };
+        let is_movable = old_names(self.view, self.datacenter(), key, &existing)?.is_some();
+        let ObjectVersion { kind: VersionKind::Object(body), origin, .. } = existing else {
             return Ok(Outcome::NoSuchVersion);
         };
         if check_removal(&body.attributes_now(), stamp.timestamp.unix_ms(), false).is_err() {
             return Ok(Outcome::Locked);
         }
-        // Only the datacenter that owns the bytes deletes them, so only it can know that they have one owner.
-        let is_own = |datacenter: DatacenterId| datacenter == self.datacenter();
-        let is_movable =
-            is_own(version.datacenter) && body.chunks.iter().all(|chunk| is_own(chunk.fid.volume.datacenter()));
         if !is_movable || is_moved(self.view, bucket, key, version)? {
             return Ok(Outcome::NoSuchVersion);
         }
@@ -63,7 +61,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         (bucket, key): (BucketId, ObjectKey),
         body: ObjectBody,
         condition: &Condition,
-        name: LoanName,
+        (name, old_names): (LoanName, Vec<OldName>),
     ) -> Result<Outcome, MachineError> {
         let decision = keys::decision(name.lent, name.from);
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
@@ -82,11 +80,25 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         let replaced = before.is_visible();
         let new = New::of(VersionMode::Null, VersionKind::Object(body));
-        if !self.store(stamp, bucket, key, new, before)? {
+        if !self.store_named(stamp, (bucket, key), new, before, old_names)? {
             return Ok(Outcome::TooLarge);
         }
         self.view.put(decision, DecisionRow { taken: Some(stamp) }.to_record());
         Ok(Outcome::Stored { stamp, version: VersionId::Null, replaced })
+    }
+
+    /// Keeps the old names of the object that a rename has written with this stamp, here or in another datacenter.
+    pub(super) fn note_rename(
+        &mut self,
+        (stamp, incarnation): (Stamp, Incarnation),
+        bucket: BucketId,
+        old_names: Vec<OldName>,
+        body: &ObjectBody,
+    ) {
+        if stamp.datacenter == self.datacenter() || !self.plant.has(Planted::OldNamesNotNoted) {
+            let row = RenameRow { incarnation, bucket, old_names, chunks: body.chunks.clone() };
+            self.view.put(keys::rename(stamp), row.to_record());
+        }
     }
 
     pub(super) fn decide_loan(&mut self, stamp: Stamp, name: LoanName) -> Result<Outcome, MachineError> {
@@ -115,15 +127,33 @@ impl<P: Plant> Apply<'_, '_, P> {
         let Some(row) = loan(self.view, bucket, &key, version)?.filter(|row| row.lent == lent) else {
             return Ok(Outcome::LoanEnded); // another node was faster
         };
-        // A write freeze does not refuse this: it was decided before, and adds nothing to the bucket.
+        if is_taken {
+            return self.remove_old_name(stamp, bucket, OldName { key, version, origin: row.origin }, row.chunks);
+        }
         self.view.delete(keys::loan(bucket, &key, version));
-        if !is_taken {
+        self.stamped(stamp);
+        Ok(Outcome::LoanEnded)
+    }
+
+    /// Neither a write freeze nor a home refuses this: it was decided before, and adds nothing to the bucket.
+    pub(super) fn remove_old_name(
+        &mut self,
+        stamp: Stamp,
+        bucket: BucketId,
+        OldName { key, version, origin }: OldName,
+        chunks: Vec<ChunkRef>,
+    ) -> Result<Outcome, MachineError> {
+        if version >= stamp {
+            return Ok(Outcome::NoSuchVersion); // other datacenters would refuse the entry
+        }
+        self.view.delete(keys::loan(bucket, &key, version));
+        if is_moved(self.view, bucket, &key, version)? {
             self.stamped(stamp);
             return Ok(Outcome::LoanEnded);
         }
         // It has seen the version, and so no write was lost.
         let mut cursors = self.state.cursors.clone();
-        cursors.advance(self.datacenter(), row.origin);
+        cursors.advance(version.datacenter, origin);
         let tombstone = ObjectVersion {
             stamp: end_of_loan(version),
             version: VersionId::Null,
@@ -132,7 +162,6 @@ impl<P: Plant> Apply<'_, '_, P> {
             origin: OriginCursor::ZERO,
             cursors,
         };
-        let chunks = row.chunks;
         let mutation = Mutation::Moved {
             bucket,
             key: key.clone(),
@@ -172,19 +201,31 @@ impl<P: Plant> Apply<'_, '_, P> {
     ///
     /// A search for unused needles that began before a move has either seen the chunks under the old key, or finds the
     /// mark: it stops when the horizon has passed its beginning.
+    ///
+    /// Another datacenter may have replaced the old version after its removal here, and so it may be queued under a
+    /// later stamp. All such writes have arrived when a mark is due. It then waits for the rows queued so far.
     pub(super) fn forget_moves(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let OldMoves { marks_end, decisions_end } = OldMoves::read(self.view, settled)?;
         let marks = queries::collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {
-            let place = keys::parse_moved_at(row).ok_or_else(|| IndexError::key(row))?;
+            let (at, place) = keys::parse_moved_at(row).ok_or_else(|| IndexError::key(row))?;
             let (bucket, key, version) = keys::parse_moved(place).ok_or_else(|| IndexError::key(row))?;
-            Ok(Some((row.to_vec(), place.to_vec(), keys::object_null(bucket, &key), end_of_loan(version))))
+            let is_second = at.datacenter.get() == FALL_BACK_DATACENTER;
+            Ok(Some((row.to_vec(), is_second, place.to_vec(), keys::object_null(bucket, &key), end_of_loan(version))))
         })?;
         let decisions = queries::collect(self.view, keys::DECISIONS, &decisions_end, limit - marks.len(), |row, _| {
             Ok(Some(row.to_vec()))
         })?;
         let count = marks.len() + decisions.len();
-        for (row, place, object_row, tombstone) in marks {
+        let queue = (keys::RECLAIM, keys::successor(keys::RECLAIM.to_vec()));
+        let is_queued =
+            count > 0 && !queries::collect(self.view, queue.0, &queue.1, 1, |_, _| Ok(Some(())))?.is_empty();
+        for (row, is_second, place, object_row, tombstone) in marks {
             self.view.delete(row);
+            if is_queued && !is_second {
+                let again = Stamp::new(self.state.greatest, tombstone.datacenter);
+                self.view.put(keys::moved_at(again, &place), Vec::new());
+                continue;
+            }
             self.view.delete(place);
             // Usually its log entry has released it. That of a copied row does not.
             self.release_version(tombstone, object_row)?;
@@ -200,7 +241,7 @@ impl<P: Plant> Apply<'_, '_, P> {
 }
 
 /// The stamp of the tombstone that removes a version from its old key.
-fn end_of_loan(version: Stamp) -> Stamp {
+pub(super) fn end_of_loan(version: Stamp) -> Stamp {
     Stamp::new(version.timestamp, DatacenterId::new(FALL_BACK_DATACENTER).expect("it is in range"))
 }
 

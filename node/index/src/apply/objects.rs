@@ -11,6 +11,7 @@ use crate::attributes::{Change, Retention, RetentionMode, check_removal, check_r
 use crate::command::{Condition, Mutation, Outcome, Wanted};
 use crate::keys;
 use crate::machine::MachineError;
+use crate::old_names::OldName;
 use crate::queries;
 use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
 
@@ -269,13 +270,28 @@ impl<P: Plant> Apply<'_, '_, P> {
         new: New,
         before: Before,
     ) -> Result<bool, MachineError> {
+        self.store_named(stamp, (bucket, key), new, before, Vec::new())
+    }
+
+    /// `store` of an object that had these names before.
+    pub(super) fn store_named(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        new: New,
+        before: Before,
+        old_names: Vec<OldName>,
+    ) -> Result<bool, MachineError> {
         let New { mode, kind, original } = new;
         if kind.body().is_some_and(|body| body.chunks.len() > CHUNKS_IN_ROW_MAX) {
             return Ok(false);
         }
-        let mutation = match original {
-            None => Mutation::Object { bucket, key, mode, kind },
-            Some(original) => Mutation::Imported { bucket, key, mode, kind, original },
+        let mutation = match (original, kind) {
+            (None, VersionKind::Object(body)) if !old_names.is_empty() => {
+                Mutation::Renamed { bucket, key, body: Box::new(body), old_names }
+            }
+            (None, kind) => Mutation::Object { bucket, key, mode, kind },
+            (Some(original), kind) => Mutation::Imported { bucket, key, mode, kind, original },
         };
         let encoded = mutation.encode();
         if encoded.len() > MUTATION_SIZE_MAX {
@@ -284,6 +300,10 @@ impl<P: Plant> Apply<'_, '_, P> {
         let (key, kind, original) = match mutation {
             Mutation::Object { key, kind, .. } => (key, kind, None),
             Mutation::Imported { key, kind, original, .. } => (key, kind, Some(original)),
+            Mutation::Renamed { key, body, old_names, .. } => {
+                self.note_rename((stamp, self.state.incarnation), bucket, old_names, &body);
+                (key, VersionKind::Object(*body), None)
+            }
             _ => unreachable!("made above"),
         };
         let (origin, cursors) = (self.next_place(), self.state.cursors.clone());

@@ -24,8 +24,10 @@ pub const ENTRIES_TRIMMED_MAX: usize = 4096;
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn reclaimed(&mut self, rows: &[ReclaimName]) -> Result<(), MachineError> {
         let through = queries::stable(self.view)?.data;
+        let has_loans = !queries::open_loans(self.view, 1)?.is_empty();
         for row in rows.iter().filter(|row| row.superseding.timestamp <= through) {
-            if let Superseded::Version(version) = row.superseded
+            if has_loans
+                && let Superseded::Version(version) = row.superseded
                 && self.is_lent(row.bucket, &row.key, version)?
             {
                 continue; // its chunks may come back

@@ -17,6 +17,7 @@ use crate::command::{Mutation, RemoteOutcome};
 use crate::keys;
 use crate::logged::version_of;
 use crate::machine::MachineError;
+use crate::old_names::are_valid;
 use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 
@@ -115,7 +116,11 @@ impl<P: Plant> Apply<'_, '_, P> {
             Mutation::Moved { version, row, .. } if *version >= entry.stamp || !is_end_of_loan(row, *version) => {
                 Err("it moves what is no older version".to_owned())
             }
+            Mutation::Renamed { old_names, .. } if !are_valid(old_names, entry.stamp) => {
+                Err("it renames what its datacenter did not write before".to_owned())
+            }
             Mutation::Object { .. }
+            | Mutation::Renamed { .. }
             | Mutation::Moved { .. }
             | Mutation::Removed { .. }
             | Mutation::Annotated { .. }
@@ -154,6 +159,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         // stamps-only-rise: a later local write must be above everything that can be read here.
         if !self.plant.has(Planted::RemoteStampNotMerged) {
             self.state.greatest = self.state.greatest.max(stamp.timestamp);
+        }
+        if let Mutation::Renamed { bucket, body, old_names, .. } = &mutation {
+            self.note_rename((stamp, entry.incarnation), *bucket, old_names.clone(), body);
         }
         match mutation {
             Mutation::Annotated { bucket, key, row } => {

@@ -179,7 +179,8 @@ fn target(entry: &LogEntry) -> Target {
     match Mutation::decode(&entry.mutation) {
         Ok(
             Mutation::Object { bucket, key, mode: VersionMode::Null | VersionMode::Suspended, .. }
-            | Mutation::Imported { bucket, key, mode: VersionMode::Null | VersionMode::Suspended, .. },
+            | Mutation::Imported { bucket, key, mode: VersionMode::Null | VersionMode::Suspended, .. }
+            | Mutation::Renamed { bucket, key, .. },
         ) => Target::Null { bucket, key },
         Ok(
             Mutation::Removed { bucket, key, version }

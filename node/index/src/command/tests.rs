@@ -181,7 +181,7 @@ fn renames_have_fixed_bytes() {
     let (version, lent, condition) = (stamp(200, 1), name.lent, Condition::Absent);
     let operations = [
         Operation::LendChunks { bucket, key: key("a"), version, to: key("b") },
-        Operation::TakeChunks { bucket, key: key("b"), body: Box::new(body(1)), condition, name },
+        Operation::TakeChunksV1 { bucket, key: key("b"), body: Box::new(body(1)), condition, name },
         Operation::DecideLoan { name },
         Operation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true },
     ];
@@ -208,6 +208,34 @@ fn renames_have_fixed_bytes() {
     ];
     let response = Response::Local(outcomes.to_vec()).encode();
     assert_eq!(hex::encode(&response[..response.len() - 4]), "0c0100051e01ac02011f00ac02011f011f0220");
+}
+
+const GOLDEN_OLD_NAMES: [&str; 4] = [
+    "0109b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7016200000000000000000000000000000000000000000000010161c801010007",
+    "0119b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70162000000000000000000000000000000000000000000000103ac0201010161\
+     c801010007452e4be1",
+    "011ab7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161c80101000700b9ca3b70",
+    "0b011301ac02018557b0a1",
+];
+
+#[test]
+fn old_names_have_fixed_bytes() {
+    let (bucket, loan) = (BUCKET, LoanName { from: PartitionId(3), lent: stamp(300, 1) });
+    let name = crate::OldName { key: key("a"), version: stamp(200, 1), origin: crate::testing::place(7) };
+    let (empty, old_names, condition) = (Box::<crate::ObjectBody>::default(), vec![name.clone()], Condition::Absent);
+    let renamed = Mutation::Renamed { bucket, key: key("b"), body: empty.clone(), old_names: old_names.clone() };
+    assert_eq!(Mutation::decode(&renamed.encode()), Ok(renamed.clone()));
+    let operations = [
+        Operation::TakeChunks { bucket, key: key("b"), body: empty, condition, name: loan, old_names },
+        Operation::RemoveOldName { bucket, name, chunks: Vec::new() },
+    ];
+    let [take, remove] = operations.map(|operation| {
+        let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+        assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+        hex::encode(&command.encode()[21..]) // behind the request and its stamp
+    });
+    let forget = hex::encode(Command::ForgetRenames { stamps: vec![stamp(300, 1)] }.encode());
+    assert_eq!([hex::encode(renamed.encode()), take, remove, forget], GOLDEN_OLD_NAMES);
 }
 
 #[test]

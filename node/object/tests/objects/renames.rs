@@ -1,7 +1,5 @@
 //! Renames without moving bytes.
 
-use std::sync::atomic::Ordering;
-
 use meridian_object::{Condition, ObjectError, RenameOutcome, RenameRequest};
 use meridian_types::BucketName;
 
@@ -14,8 +12,9 @@ async fn rename(
     to: &str,
     condition: Condition,
 ) -> Result<Option<RenameOutcome>, ObjectError> {
-    let request = RenameRequest { bucket: bucket.clone(), from: key(from), to: key(to), condition };
-    stack.objects.rename(request).await
+    let request =
+        RenameRequest { bucket: bucket.clone(), from: key(from), to: key(to), condition, source: Default::default() };
+    stack.objects.rename_in_place(request).await
 }
 
 fn needles(stack: &Stack) -> u64 {
@@ -27,7 +26,6 @@ fn needles(stack: &Stack) -> u64 {
 async fn an_object_gets_another_name_and_keeps_its_bytes() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
-    stack.elsewhere.is_empty.store(true, Ordering::SeqCst);
     let bucket = stack.bucket("renamed").await;
     // Names in all partitions.
     for number in 0..12 {
@@ -52,7 +50,6 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
 async fn of_concurrent_renames_one_succeeds() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
-    stack.elsewhere.is_empty.store(true, Ordering::SeqCst);
     let bucket = stack.bucket("raced").await;
     for _ in 0..5 {
         stack.put(&bucket, "a", b"bytes").await.unwrap();
@@ -62,16 +59,5 @@ async fn of_concurrent_renames_one_succeeds() {
         let is_gone = |outcome: &Result<_, _>| matches!(outcome, Ok(Some(_)) | Err(ObjectError::NoSuchKey { .. }));
         assert!(outcomes.iter().all(is_gone), "{outcomes:?}");
     }
-    stack.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn with_other_datacenters_an_object_is_copied() {
-    let directory = tempfile::tempdir().unwrap();
-    let stack = Stack::start(directory.path()).await;
-    let bucket = stack.bucket("copied").await;
-    stack.put(&bucket, "a", b"bytes").await.unwrap();
-    assert_eq!(rename(&stack, &bucket, "a", "b", Condition::None).await.unwrap(), None);
-    assert_eq!(stack.get(&bucket, "a").await.unwrap(), b"bytes");
     stack.stop().await;
 }

@@ -1,6 +1,6 @@
 //! Copying, moving and deleting files and whole directories.
 //!
-//! A directory is moved file by file. A file is renamed without moving bytes if the store can do that (ADR 0209);
+//! A directory is moved file by file. A file is renamed without moving bytes if the store can do that (ADR 0226);
 //! otherwise it is copied, then deleted if it is still the version that was copied.
 //! During the move, readers find some files in the old directory and some in the new one. After an error the files that
 //! were moved stay moved, and the client can repeat the request.
@@ -54,12 +54,12 @@ pub(super) async fn transfer(
 }
 
 async fn transfer_file(objects: &Objects, from: &FileName, to: FileName, is_move: bool) -> Result<(), ObjectError> {
+    let changed = || refused("Conflict", format!("{} was changed while it was moved: it is in both places", from.key));
     if is_move && from.bucket == to.bucket {
         let (bucket, condition) = (from.bucket.clone(), Condition::None);
-        let rename = RenameRequest { bucket, from: from.key.clone(), to: to.key.clone(), condition };
-        if objects.rename(rename).await?.is_some() {
-            return Ok(());
-        }
+        let (from, source) = (from.key.clone(), Preconditions::default());
+        let is_gone = objects.rename(RenameRequest { bucket, from, to: to.key, condition, source }).await?;
+        return if is_gone { Ok(()) } else { Err(changed()) };
     }
     let source = CopySource {
         bucket: from.bucket.clone(),
@@ -85,9 +85,7 @@ async fn transfer_file(objects: &Objects, from: &FileName, to: FileName, is_move
     let item = delete_item(from.key.clone(), Condition::Etag(copied.etag));
     match objects.delete(&from.bucket, item).await {
         Ok(_) | Err(ObjectError::NoSuchKey { .. }) => Ok(()),
-        Err(ObjectError::PreconditionFailed(_)) => {
-            Err(refused("Conflict", format!("{} was changed while it was moved: it is in both places", from.key)))
-        }
+        Err(ObjectError::PreconditionFailed(_)) => Err(changed()),
         Err(error) => Err(error),
     }
 }

@@ -28,6 +28,7 @@ pub(crate) fn rule_of(operation: Op, versioned: bool) -> Option<Rule> {
         Op::PutObject
         | Op::PostObject
         | Op::CopyObject
+        | Op::RenameObject
         | Op::CreateMultipartUpload
         | Op::UploadPart
         | Op::UploadPartCopy

@@ -37,7 +37,7 @@ use crate::protocol::object_errors::object_error;
 use crate::protocol::operation::Operation;
 use crate::protocol::principal::Principal;
 use crate::protocol::version_ids::plain_read;
-use crate::protocol::wire_values::{bucket_name, object_key};
+use crate::protocol::wire_values::{bucket_name, object_key, rename_source};
 
 /// Bytes of documents whose parsed policies are cached; the cache is cleared when it is full.
 const POLICIES_SIZE_MAX: usize = 4 << 20;
@@ -257,6 +257,10 @@ impl Guard {
                 Err(method_not_allowed())
             }
             Operation::CopyObject | Operation::UploadPartCopy => self.check_source(request, user).boxed().await,
+            Operation::RenameObject => {
+                let key = rename_source(request.headers, &row.name)?;
+                self.check_read_and_delete(request, user, row, (key.as_str(), None), true).boxed().await
+            }
             Operation::PutBucketLogging => self.check_log_target(request, caller, row).boxed().await,
             _ => Ok(()),
         }
@@ -305,9 +309,11 @@ impl Guard {
             return Ok(());
         }
         let (action, key_id) = match request.operation {
-            Operation::PutObject | Operation::PostObject | Operation::CopyObject | Operation::CreateMultipartUpload => {
-                (GENERATE, key_of_new(request.headers, row)?)
-            }
+            Operation::PutObject
+            | Operation::PostObject
+            | Operation::CopyObject
+            | Operation::RenameObject
+            | Operation::CreateMultipartUpload => (GENERATE, key_of_new(request.headers, row)?),
             _ => (DECRYPT, begun.and_then(|begun| key_of(begun.encryption.as_deref()).map(str::to_owned))),
         };
         match key_id {
@@ -381,24 +387,35 @@ impl Guard {
         };
         let row =
             self.objects.head_bucket(&bucket_name(&bucket)?).await.map_err(|failure| object_error(failure, None))?;
-        let access = self.bucket_access(&row)?;
-        let version = version_id.as_deref();
+        let deletes = request.headers.contains_key(MOVE_HEADER);
+        self.check_read_and_delete(request, user, &row, (&key, version_id.as_deref()), deletes).await
+    }
+
+    /// Checks the permissions for the source of a copy or a rename.
+    async fn check_read_and_delete(
+        &self,
+        request: PolicyRequest<'_>,
+        user: &Option<UserCaller>,
+        row: &BucketRow,
+        (key, version): (&str, Option<&str>),
+        deletes: bool,
+    ) -> S3Result<()> {
+        let access = self.bucket_access(row)?;
         let Some(rule) = rule_of(Operation::GetObject, version.is_some()) else { return Err(access_denied()) };
         let caller = caller_of(user);
-        is_charged(request, caller, &row)?;
+        is_charged(request, caller, row)?;
         let keys = with_version(
             &self.keys(PolicyRequest { operation: Operation::GetObject, ..request }, caller, &access),
             version,
         );
-        if !self.may_use_object(caller, rule, &row, (&key, version), &keys, &access, true).await? {
+        if !self.may_use_object(caller, rule, row, (key, version), &keys, &access, true).await? {
             return Err(access_denied());
         }
-        if !request.headers.contains_key(MOVE_HEADER) {
+        if !deletes {
             return Ok(());
         }
-        // The source is deleted, too.
         let Some(rule) = rule_of(Operation::DeleteObject, version.is_some()) else { return Err(access_denied()) };
-        match self.may_use_object(caller, rule, &row, (&key, version), &keys, &access, false).await? {
+        match self.may_use_object(caller, rule, row, (key, version), &keys, &access, false).await? {
             true => Ok(()),
             false => Err(access_denied()),
         }

@@ -177,6 +177,7 @@ fn operation(name: &str, method: &Method) -> String {
         "GetObject" | "HeadObject" | "PutObject" | "DeleteObject" | "PostObject" => "OBJECT",
         "HeadBucket" | "DeleteBucket" | "ListObjects" | "ListObjectsV2" => "BUCKET",
         "CopyObject" => return "REST.COPY.OBJECT".to_owned(),
+        "RenameObject" => return "REST.RENAME.OBJECT".to_owned(),
         "UploadPartCopy" => return "REST.COPY.PART".to_owned(),
         "UploadPart" => "PART",
         "CreateMultipartUpload" | "ListMultipartUploads" => "UPLOADS",

@@ -1,7 +1,7 @@
 //! CopyObject, and the source that UploadPartCopy shares with it.
 
 use http::Extensions;
-use http::header::CONTENT_LENGTH;
+use http::header::{CONTENT_LENGTH, IF_MATCH, IF_NONE_MATCH};
 use meridian_object::{CopyRequest, CopySource, Directive, DocumentKind, ObjectError, VersionName};
 use s3s::dto;
 use s3s::{S3Error, S3Request, S3Response, S3Result};
@@ -10,9 +10,9 @@ use crate::auth::gateway::{Gateway, failed};
 use crate::object::attributes::{AttributeHeaders, REDIRECT};
 use crate::object::moving::WithoutCopy;
 use crate::protocol::checksums::{computed, named, type_name, write_elements};
-use crate::protocol::conditions::{ReadConditions, write_condition};
+use crate::protocol::conditions::{ReadConditions, etag_of, write_condition};
 use crate::protocol::context::{context_of, set_working};
-use crate::protocol::errors::{invalid_argument, invalid_request, invalid_value, not_implemented};
+use crate::protocol::errors::{invalid_request, invalid_value, not_implemented};
 use crate::protocol::sse::{is_requested, with_encryption};
 use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::version_ids::{self, version_text};
@@ -48,8 +48,6 @@ impl Gateway {
         let changes =
             input.storage_class.is_some() || headers.contains_key(REDIRECT) || is_requested(&headers) || encrypts;
         let attributes = AttributeHeaders::of(&headers, input.metadata)?;
-        let condition =
-            |name| headers.get(name).map(|value: &http::HeaderValue| destination_condition(value)).transpose();
         let copy = CopyRequest {
             source,
             bucket,
@@ -58,7 +56,7 @@ impl Gateway {
             tags: directive("tagging", input.tagging_directive.as_ref().map(|it| it.as_str()))?,
             attributes: self.with_access(&extensions, &headers, attributes.into_attributes()?).await?,
             changes,
-            condition: write_condition(condition("if-match")?, condition("if-none-match")?)?,
+            condition: write_condition(etag_of(&headers, &IF_MATCH)?, etag_of(&headers, &IF_NONE_MATCH)?)?,
             digest: input.checksum_algorithm.map(|name| named(name.as_str())).transpose()?.map(computed),
         };
         let without_copy = WithoutCopy::of(&copy, &headers);
@@ -133,12 +131,6 @@ fn directive(of: &str, value: Option<&str>) -> S3Result<Directive> {
         Some("REPLACE") => Ok(Directive::Replace),
         Some(other) => Err(invalid_value(&format!("x-amz-{of}-directive"), other, &format!("Unknown {of} directive."))),
     }
-}
-
-/// s3s does not support conditions on a copy's destination.
-fn destination_condition(value: &http::HeaderValue) -> S3Result<dto::ETagCondition> {
-    dto::ETagCondition::parse_http_header(value.as_bytes())
-        .map_err(|_| invalid_argument("If-Match", "must be an ETag or *"))
 }
 
 #[cfg(test)]

@@ -1,19 +1,29 @@
-//! Copies that need not move bytes: a rename, and new metadata for the same object (docs/adr/0208).
+//! RenameObject, and copies that need not move bytes: a rename, and new metadata for the same object (docs/adr/0208).
 //!
-//! Clients request them with a header, because S3's CopyObject makes a copy and a new version. A client that sends the
-//! header to another store, or for an object that can't be moved, gets a copy.
+//! Clients request such copies with a header, because S3's CopyObject makes a copy and a new version. A client that
+//! sends the header to another store, or for an object that can't be moved, gets a copy.
 //!
 //! Invariants: the request was authorised as a copy, and a rename also as a delete of its source.
 
-use http::{Extensions, HeaderMap, HeaderValue};
+use std::sync::Arc;
+
+use http::header::{IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
+use http::request::Parts;
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response};
 use meridian_object::{
     Change, ChangeRequest, Condition, CopyRequest, Directive, GetRequest, Preconditions, RenameRequest,
 };
 use s3s::dto;
-use s3s::{S3Response, S3Result};
+use s3s::{Body, S3Response, S3Result};
 
 use crate::auth::gateway::{Gateway, failed};
-use crate::auth::guard::MOVE_HEADER;
+use crate::auth::guard::{Authorized, MOVE_HEADER};
+use crate::protocol::conditions::{ReadConditions, date_of, etag_of, write_condition};
+use crate::protocol::context::RequestContext;
+use crate::protocol::errors::{header_not_implemented, invalid_request};
+use crate::protocol::object_errors::object_error;
+use crate::protocol::subresources::refuse_subresources;
+use crate::protocol::wire_values::{bucket_name, object_key, rename_source};
 use crate::protocol::xml::Document;
 
 const IN_PLACE_HEADER: &str = "x-meridian-in-place";
@@ -47,13 +57,51 @@ impl WithoutCopy {
                 bypass_governance: false,
             }));
         }
-        let is_move = headers.contains_key(MOVE_HEADER) && !is_same && copy.metadata == Directive::Copy;
-        let (from, to) = (source.key.clone(), copy.key.clone());
-        is_move.then_some(Self::Rename(RenameRequest { bucket, from, to, condition }))
+        let is_move = headers.contains_key(MOVE_HEADER)
+            && !is_same
+            && copy.metadata == Directive::Copy
+            && attribute_header(headers).is_none();
+        let (from, to, source) = (source.key.clone(), copy.key.clone(), Preconditions::default());
+        is_move.then_some(Self::Rename(RenameRequest { bucket, from, to, condition, source }))
     }
 }
 
 impl Gateway {
+    /// RenameObject, which s3s does not know.
+    ///
+    /// Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_RenameObject.html>
+    pub(crate) async fn rename_object(
+        &self,
+        _: &Authorized,
+        parts: &Parts,
+        context: &Arc<RequestContext>,
+    ) -> S3Result<Response<Body>> {
+        refuse_subresources(&parts.method, &parts.uri, &["renameObject"])?;
+        let headers = &parts.headers;
+        if let Some(name) = [IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE].iter().find(|name| headers.contains_key(*name)) {
+            return Err(header_not_implemented(name.as_str()));
+        }
+        if let Some(name) = attribute_header(headers) {
+            return Err(invalid_request(format!("A renamed object keeps its attributes: {name} is not allowed.")));
+        }
+        let bucket = bucket_name(context.target.bucket().unwrap_or_default())?;
+        let (from, to) = (rename_source(headers, &bucket)?, object_key(context.target.key())?);
+        if from == to {
+            return Err(invalid_request("The source and the destination of a rename must be different keys."));
+        }
+        let name = HeaderName::from_static;
+        let source = ReadConditions {
+            if_match: etag_of(headers, &name("x-amz-rename-source-if-match"))?,
+            if_none_match: etag_of(headers, &name("x-amz-rename-source-if-none-match"))?,
+            if_modified_since: date_of(headers, &name("x-amz-rename-source-if-modified-since"))?,
+            if_unmodified_since: date_of(headers, &name("x-amz-rename-source-if-unmodified-since"))?,
+        };
+        let condition = write_condition(etag_of(headers, &IF_MATCH)?, etag_of(headers, &IF_NONE_MATCH)?)?;
+        let request = RenameRequest { bucket, from, to, condition, source: source.at(self.objects.now_unix_ms()) };
+        self.objects.rename(request).await.map_err(|failure| object_error(failure, Some(context)))?;
+        Ok(Response::new(Body::empty()))
+    }
+
     /// `None` if the store has to copy the object.
     pub(crate) async fn without_copy(
         &self,
@@ -63,7 +111,7 @@ impl Gateway {
         match request {
             WithoutCopy::Metadata(change) => self.change_metadata(change, extensions).await.map(Some),
             WithoutCopy::Rename(rename) => {
-                let renamed = self.objects.rename(rename).await.map_err(failed(extensions))?;
+                let renamed = self.objects.rename_in_place(rename).await.map_err(failed(extensions))?;
                 Ok(renamed.map(|renamed| {
                     let mut response = result(&renamed.etag, renamed.stamp.timestamp.unix_ms());
                     response.headers.insert(MOVED_HEADER, HeaderValue::from_static("true"));
@@ -90,6 +138,14 @@ impl Gateway {
         let info = self.objects.head(read).await.map_err(failed(extensions))?.info;
         Ok(result(&info.etag, info.last_modified_unix_ms))
     }
+}
+
+/// A header that sets an attribute. A rename would ignore it, although a policy may have allowed the request for it.
+fn attribute_header(headers: &HeaderMap) -> Option<&HeaderName> {
+    const NAMES: [&str; 7] =
+        ["acl", "grant-", "object-lock-", "server-side-encryption", "storage-class", "tagging", "website-redirect"];
+    let sets = |name: &str| NAMES.iter().any(|start| name.starts_with(start));
+    headers.keys().find(|name| name.as_str().strip_prefix("x-amz-").is_some_and(sets))
 }
 
 fn result(etag: &str, modified_ms: u64) -> S3Response<dto::CopyObjectOutput> {

@@ -9,7 +9,7 @@ use meridian_object::{Condition, EtagMatch, Preconditions, RangeSpec};
 use s3s::S3Result;
 use s3s::dto::{ETag, ETagCondition, Range, Timestamp, TimestampFormat};
 
-use crate::protocol::errors::{header_not_implemented, invalid_value};
+use crate::protocol::errors::{header_not_implemented, invalid_argument, invalid_value};
 use crate::protocol::wire_values::{single, unix_ms};
 
 /// The headers of a conditional read, or of a copy's source.
@@ -62,6 +62,15 @@ pub(crate) fn write_condition(
         (Some(ETagCondition::ETag(etag)), None) => Ok(Condition::Etag(etag.into_value())),
         (None, Some(ETagCondition::ETag(_))) | (Some(_), Some(_)) => Err(header_not_implemented("If-None-Match")),
     }
+}
+
+/// The ETag of a condition that s3s does not parse.
+///
+/// # Errors
+/// `InvalidRequest` for several, `InvalidArgument` for another value than an ETag or `*`.
+pub(crate) fn etag_of(headers: &HeaderMap, name: &HeaderName) -> S3Result<Option<ETagCondition>> {
+    let parsed = single(headers, name)?.map(|value| ETagCondition::parse_http_header(value.as_bytes()));
+    parsed.transpose().map_err(|_| invalid_argument(name.as_str(), "must be an ETag or *"))
 }
 
 /// The range of a read.

@@ -60,7 +60,8 @@ operations! {
     PutBucketLogging PutBucketMetricsConfiguration PutBucketNotificationConfiguration PutBucketOwnershipControls
     PutBucketPolicy PutBucketReplication PutBucketRequestPayment PutBucketTagging PutBucketVersioning PutBucketWebsite
     PutObject PutObjectAcl PutObjectLegalHold PutObjectLockConfiguration PutObjectRetention PutObjectTagging
-    PutPublicAccessBlock RestoreObject SelectObjectContent TagResource UntagResource UploadPart UploadPartCopy
+    PutPublicAccessBlock RenameObject RestoreObject SelectObjectContent TagResource UntagResource UploadPart
+    UploadPartCopy
 }
 
 use Operation as Op;
@@ -199,7 +200,7 @@ const OF_OBJECTS: &[(&str, Methods)] = &[
     ("retention", &[("GET", Op::GetObjectRetention), ("PUT", Op::PutObjectRetention)]),
     ("tagging", &[("GET", Op::GetObjectTagging), ("PUT", Op::PutObjectTagging), ("DELETE", Op::DeleteObjectTagging)]),
     ("torrent", &[("GET", Op::GetObjectTorrent)]),
-    ("renameObject", &[("PUT", Op::PutObject)]),
+    ("renameObject", &[("PUT", Op::RenameObject)]),
     ("select", &[("POST", Op::SelectObjectContent)]),
     ("uploads", &[("POST", Op::CreateMultipartUpload)]),
     ("restore", &[("POST", Op::RestoreObject)]),
@@ -221,14 +222,13 @@ const NOT_OF_OBJECTS: [(&str, &str); 2] = [
 ];
 
 /// Sub-resources that are not offered. s3s would treat such a request as one for the bucket or object itself.
-pub(crate) const NOT_OFFERED: [&str; 7] = [
+pub(crate) const NOT_OFFERED: [&str; 6] = [
     "abac",
     "annotation",
     "metadataAnnotationTable",
     "metadataConfiguration",
     "metadataInventoryTable",
     "metadataJournalTable",
-    "renameObject",
 ];
 
 impl Operation {
@@ -424,7 +424,9 @@ mod tests {
                     // s3s prefers another sub-resource to these lists. Such a request is refused after it was
                     // authorised.
                     let is_list = operation.name().starts_with("ListBucket") && operation != Op::ListBuckets;
-                    if is_list || (operation == Op::SelectObjectContent && !query.contains("select-type")) {
+                    // s3s does not know RenameObject, and is not called for it.
+                    let is_own = operation == Op::RenameObject;
+                    if is_list || is_own || (operation == Op::SelectObjectContent && !query.contains("select-type")) {
                         continue;
                     }
                     let _ = s3s.call(request).await;

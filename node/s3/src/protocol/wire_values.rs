@@ -116,6 +116,21 @@ pub(crate) fn url_encode(text: &str) -> String {
     encoded
 }
 
+/// The key that a RenameObject renames. Clients name it alone or behind its bucket, with or without a leading slash.
+///
+/// # Errors
+/// `InvalidArgument` if the header is missing or is no key.
+pub(crate) fn rename_source(headers: &http::HeaderMap, bucket: &BucketName) -> S3Result<ObjectKey> {
+    const NAME: &str = "x-amz-rename-source";
+    let value = single(headers, &http::HeaderName::from_static(NAME))?.map(header_text);
+    let source = value.and_then(|value| url_decode(&value.replace('+', "%2B"))).unwrap_or_default();
+    let path = source.strip_prefix('/').unwrap_or(&source);
+    match path.strip_prefix(bucket.as_str()).and_then(|rest| rest.strip_prefix('/')).unwrap_or(path) {
+        "" => Err(crate::protocol::errors::invalid_argument(NAME, "must be the URL-encoded key of the object")),
+        key => object_key(key),
+    }
+}
+
 pub(crate) fn url_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

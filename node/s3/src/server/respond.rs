@@ -350,6 +350,9 @@ impl Responder {
             (Operation::PutObject, Some(store)) if is_plain_put(&parts, context) => {
                 return store.gateway.for_request(context).put_plain(authorized, parts, body, context).boxed().await;
             }
+            (Operation::RenameObject, Some(store)) => {
+                return store.gateway.for_request(context).rename_object(authorized, &parts, context).boxed().await;
+            }
             _ => {}
         }
         let body = match context.xml() {

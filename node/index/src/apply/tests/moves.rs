@@ -1,13 +1,13 @@
 //! Renames between two partitions.
 
 use meridian_replicator::StableTimes;
-use meridian_types::{PartitionId, Stamp, Timestamp};
+use meridian_types::{Incarnation, PartitionId, Stamp, Timestamp};
 
 use crate::attributes::Change;
 use crate::command::{Command, Condition, Operation, Outcome};
 use crate::moves::{LoanDecision, LoanName};
 use crate::queries;
-use crate::testing::{BUCKET, Group, annotate, attempt, delete, key, put};
+use crate::testing::{BUCKET, Group, annotate, attempt, dc, delete, key, put};
 
 fn lend(group: &mut Group, from: &str, to: &str) -> (Stamp, Outcome) {
     let version = group.row(from).unwrap().stamp;
@@ -20,8 +20,10 @@ fn lent(outcome: Outcome) -> LoanName {
 }
 
 fn take(group: &mut Group, source: &Group, from: &str, to: &str, name: LoanName) -> Outcome {
-    let body = Box::new(source.row(from).unwrap().body().unwrap().clone());
-    group.propose(Operation::TakeChunks { bucket: BUCKET, key: key(to), body, condition: Condition::None, name })
+    let version = source.row(from).unwrap();
+    let old_names = queries::old_names(&source.kv, dc(1), &key(from), &version).unwrap().unwrap();
+    let (body, condition) = (Box::new(version.body().unwrap().clone()), Condition::None);
+    group.propose(Operation::TakeChunks { bucket: BUCKET, key: key(to), body, condition, name, old_names })
 }
 
 fn end(group: &mut Group, from: &str, version: Stamp, name: LoanName, is_taken: bool) -> Outcome {
@@ -34,7 +36,7 @@ fn dead_chunks(group: &mut Group) -> usize {
     group.apply(&Command::Stable(StableTimes { meta: all, data: all, ..StableTimes::default() }));
     let rows = queries::reclaimable_after(&group.kv, None, all, usize::MAX).unwrap();
     let dead = rows.iter().map(|row| {
-        let live = queries::live_chunks(&group.kv, row).unwrap();
+        let live = crate::LiveChunks::new(&group.kv).unwrap().of(row).unwrap();
         row.chunks().iter().flat_map(|chunk| chunk.fids()).filter(|fid| !live.contains(&(fid.volume, fid.key))).count()
     });
     dead.sum()
@@ -62,6 +64,77 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
     assert!(other.object("a").is_none());
     assert_eq!(dead_chunks(&mut other), 0);
     assert!(queries::state(&other.kv).unwrap().conflicts == 0);
+}
+
+fn open_renames(group: &Group) -> Vec<crate::OpenRename> {
+    queries::open_renames(&group.kv, dc(1), (Timestamp::ZERO, Timestamp::MAX), usize::MAX).unwrap()
+}
+
+#[test]
+fn a_survivor_that_has_only_the_new_name_removes_the_old_one() {
+    let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
+    let (mut other_old, mut other_new) = (Group::new(2), Group::of(2, PartitionId(1)));
+    old.propose(put("a", 1));
+    other_old.pull(&old);
+    let (version, outcome) = lend(&mut old, "a", "b");
+    let name = lent(outcome);
+    new.apply(&Command::Close(old.greatest()));
+    take(&mut new, &old, "a", "b", name);
+    end(&mut old, "a", version, name, true);
+    other_new.pull(&new);
+    let [rename] = &open_renames(&other_new)[..] else { panic!("one rename is open") };
+    let (name, chunks) = (rename.row.old_names[0].clone(), rename.row.chunks.clone());
+    assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), None);
+
+    let remove = Operation::RemoveOldName { bucket: BUCKET, name: name.clone(), chunks };
+    assert_eq!(other_old.propose(remove.clone()), Outcome::LoanEnded);
+    let removed_at = queries::removed_at(&other_old.kv, BUCKET, &name).unwrap();
+    assert!(other_old.object("a").is_none() && removed_at.is_some());
+    assert_eq!(other_old.propose(remove), Outcome::LoanEnded);
+    assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "it is removed once");
+    assert_eq!((dead_chunks(&mut other_old), queries::state(&other_old.kv).unwrap().conflicts), (0, 0));
+    // The datacenter was only cut off: both removals are the same row.
+    other_old.pull(&old);
+    old.pull(&other_old);
+    assert_eq!(old.row("a").map(|row| row.stamp), other_old.row("a").map(|row| row.stamp));
+
+    assert!(queries::has_renames_before(&other_new.kv, dc(1), Incarnation(1)).unwrap());
+    assert!(!queries::has_renames_before(&other_new.kv, dc(1), Incarnation(0)).unwrap());
+    let (copied, _) = queries::copied_rows(&other_new.kv, &[], usize::MAX).unwrap();
+    assert!(copied.iter().any(|row| row.key.starts_with(b"R")), "a datacenter that copies the rows gets it");
+    other_new.apply(&Command::ForgetRenames { stamps: vec![rename.stamp] });
+    assert_eq!(open_renames(&other_new), []);
+}
+
+#[test]
+fn only_the_incarnation_that_wrote_a_version_renames_it() {
+    let (mut writer, mut other) = (Group::new(1), Group::new(2));
+    writer.propose(put("a", 1));
+    other.pull(&writer);
+    assert_eq!(lend(&mut other, "a", "b").1, Outcome::NoSuchVersion);
+    writer.apply(&Command::RaiseIncarnation { to: Incarnation(1) });
+    assert_eq!(lend(&mut writer, "a", "b").1, Outcome::NoSuchVersion);
+    writer.propose(put("a", 2));
+    lent(lend(&mut writer, "a", "b").1);
+}
+
+#[test]
+fn an_object_has_a_limited_number_of_old_names() {
+    let mut group = Group::new(1);
+    group.propose(put("0", 1));
+    let rename = |group: &mut Group, number: usize| {
+        let (from, to) = (number.to_string(), (number + 1).to_string());
+        let (version, Outcome::Lent { at: Some(lent) }) = lend(group, &from, &to) else { return false };
+        let (row, name) = (group.row(&from).unwrap(), LoanName { from: PartitionId(0), lent });
+        let old_names = queries::old_names(&group.kv, dc(1), &key(&from), &row).unwrap().unwrap();
+        let (body, condition) = (Box::new(row.body().unwrap().clone()), Condition::None);
+        group.propose(Operation::TakeChunks { bucket: BUCKET, key: key(&to), body, condition, name, old_names });
+        end(group, &from, version, name, true) == Outcome::LoanEnded
+    };
+    assert_eq!((0..20).take_while(|number| rename(&mut group, *number)).count(), 16);
+    let stamps = open_renames(&group).iter().map(|rename| rename.stamp).collect();
+    group.apply(&Command::ForgetRenames { stamps });
+    assert!(rename(&mut group, 16), "every datacenter has removed them");
 }
 
 #[test]
@@ -185,6 +258,25 @@ fn a_mark_stays_until_every_datacenter_knows_of_the_move() {
     assert_eq!(drop_reclaimed(&mut old), 1);
     forget(&mut old);
     assert!(b"oLMN".iter().all(|letter| old.rows_of(*letter).is_empty()));
+}
+
+#[test]
+fn a_mark_stays_while_the_old_version_is_queued_under_a_later_write() {
+    let (mut old, mut other) = (Group::new(1), Group::new(2));
+    old.propose(put("a", 1));
+    other.pull(&old);
+    rename(&mut old);
+    let moved = old.greatest();
+    other.apply(&Command::Close(moved.plus_ms(1000)));
+    other.propose(put("a", 2));
+    other.pull(&old);
+    other.apply(&Command::RaiseHorizon { to: moved });
+    forget_settled(&mut other, moved);
+    assert_eq!(dead_chunks(&mut other), 0, "the bytes of the first version belong to b");
+    drop_reclaimed(&mut other);
+    other.apply(&Command::RaiseHorizon { to: other.greatest() });
+    forget(&mut other);
+    assert!(b"MN".iter().all(|letter| other.rows_of(*letter).is_empty()));
 }
 
 /// Renames `a`, which is written if it is not there. Returns its version.

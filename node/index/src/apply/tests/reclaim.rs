@@ -56,7 +56,7 @@ fn chunks_that_a_second_attempt_refers_to_are_live() {
         }
         let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
         let chunk = body(1).chunks[0].fid;
-        let live = queries::live_chunks(&group.kv, &rows[0]).unwrap();
+        let live = crate::LiveChunks::new(&group.kv).unwrap().of(&rows[0]).unwrap();
         assert_eq!(live.into_iter().collect::<Vec<_>>(), [(chunk.volume, chunk.key)], "{mode:?}");
     }
     let mut group = Group::new(1);
@@ -69,7 +69,7 @@ fn chunks_that_a_second_attempt_refers_to_are_live() {
         group.propose(Operation::PutPart { bucket, key, upload, number: 1, part });
     }
     let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
-    let live = queries::live_chunks(&group.kv, &rows[0]).unwrap();
+    let live = crate::LiveChunks::new(&group.kv).unwrap().of(&rows[0]).unwrap();
     assert_eq!(live.into_iter().map(|(_, key)| key).collect::<Vec<NeedleKey>>(), [part.chunks[0].fid.key]);
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -198,8 +198,6 @@ pub struct Elsewhere {
     /// What the others have of this datacenter's writes.
     pub copies: Mutex<Vec<KnownCopy>>,
     pub budget_events: Mutex<Vec<BudgetEvent>>,
-    /// There are no others.
-    pub is_empty: AtomicBool,
 }
 
 impl Elsewhere {
@@ -282,7 +280,7 @@ impl RemoteBuckets for Elsewhere {
     }
 
     fn others_count(&self) -> usize {
-        if self.is_empty.load(Ordering::SeqCst) { 0 } else { 2 }
+        2
     }
 }
 

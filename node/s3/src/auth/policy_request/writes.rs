@@ -29,6 +29,7 @@ impl PolicyRequest<'_> {
             Operation::PutObject
             | Operation::PostObject
             | Operation::CopyObject
+            | Operation::RenameObject
             | Operation::CompleteMultipartUpload => true,
             Operation::CreateMultipartUpload | Operation::UploadPart | Operation::UploadPartCopy => {
                 context.add("s3:ObjectCreationOperation", "false");

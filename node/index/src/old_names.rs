@@ -1,0 +1,193 @@
+//! The old names of renamed objects, kept until every datacenter has removed them.
+//!
+//! The new and the old name of an object are in different partitions, and each partition has its own log. If the
+//! datacenter that renames is lost, the others may have the new name without the removal of the old one. Two names then
+//! have the same bytes, and deleting one of them would damage the other.
+//!
+//! So the entry of the new name lists the old ones, and each datacenter keeps this list in a [`RenameRow`]. It checks
+//! that the old names are removed, removes those that are left (`Operation::RemoveOldName`), and then drops the row
+//! (`Command::ForgetRenames`). An object that is renamed again inherits the list, because the entry of the name in
+//! between may be lost too.
+//!
+//! The others may also have the removal of the old name without the new one. When the lost datacenter is forgotten,
+//! each removed name that no open rename lists is restored (`Operation::restore_old_name`).
+//!
+//! Invariants (`one-owner-after-a-move`, docs/rules.md): only the datacenter that wrote a version renames it, and only
+//! in the incarnation in which it wrote it, so no version is renamed twice; a row is dropped only when every member has
+//! the removal of each old name; bytes of a lost log are not deleted while a row of that log is left.
+
+use meridian_replicator::OriginCursor;
+use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Sound, Stamp, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::chunks::ChunkRef;
+use crate::error::IndexError;
+use crate::keys;
+use crate::kv::KvRead;
+use crate::moves::MovedRow;
+use crate::queries::{collect, decode, read, state};
+use crate::rows::{ObjectVersion, VersionId, row};
+
+/// Most old names of an object. One that is renamed more often while another datacenter is away is copied.
+const OLD_NAMES_MAX: usize = 16;
+
+/// A version whose chunks belong to another key of its bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldName {
+    pub key: ObjectKey,
+    pub version: Stamp,
+    /// The position of the version in its log.
+    pub origin: OriginCursor,
+}
+
+/// A rename of which this partition has the new name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenameRow {
+    /// Of the log that contains the new name.
+    pub incarnation: Incarnation,
+    pub bucket: BucketId,
+    /// The oldest first.
+    pub old_names: Vec<OldName>,
+    pub chunks: Vec<ChunkRef>,
+}
+
+row!(RenameRow, RenameRow, 1);
+
+/// A rename whose old names some datacenter may still have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenRename {
+    /// Of the object under its new name.
+    pub stamp: Stamp,
+    pub row: RenameRow,
+}
+
+/// The old names that the object gets if datacenter `own` renames this version of `key`. `None` if it has to be copied:
+/// another datacenter or an earlier incarnation wrote it, or it has too many old names.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn old_names(
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    key: &ObjectKey,
+    version: &ObjectVersion,
+) -> Result<Option<Vec<OldName>>, IndexError> {
+    old_names_planted(Sound, kv, own, key, version)
+}
+
+/// `old_names`, with planted bugs for a simulation to find.
+///
+/// # Errors
+/// As `old_names`.
+pub fn old_names_planted(
+    plant: impl Plant,
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    key: &ObjectKey,
+    version: &ObjectVersion,
+) -> Result<Option<Vec<OldName>>, IndexError> {
+    let Some(body) = version.body().filter(|_| version.version == VersionId::Null) else { return Ok(None) };
+    // Only the datacenter that owns the bytes deletes them, so only it can know that they have one owner. An earlier
+    // incarnation may have renamed the version already, in entries of which only some are left.
+    let is_own = version.stamp.datacenter == own && version.origin.incarnation == state(kv)?.incarnation;
+    if !is_own || body.chunks.iter().any(|chunk| chunk.fid.volume.datacenter() != own) {
+        return Ok(None);
+    }
+    let earlier = read::<RenameRow>(kv, &keys::rename(version.stamp))?;
+    let earlier = earlier.filter(|_| !plant.has(Planted::EarlierNamesForgotten));
+    let mut names = earlier.map_or_else(Vec::new, |row| row.old_names);
+    names.push(OldName { key: key.clone(), version: version.stamp, origin: version.origin });
+    Ok((names.len() <= OLD_NAMES_MAX).then_some(names))
+}
+
+/// Whether a log entry or a copied row with this stamp can have these old names.
+pub(crate) fn are_valid(names: &[OldName], stamp: Stamp) -> bool {
+    let is_older = |name: &OldName| name.version.datacenter == stamp.datacenter && name.version < stamp;
+    names.len() <= OLD_NAMES_MAX && names.iter().all(is_older)
+}
+
+/// Up to `limit` open renames of one datacenter that are stamped above `after` and at or below `through`, the oldest
+/// first.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn open_renames(
+    kv: &dyn KvRead,
+    origin: DatacenterId,
+    (after, through): (Timestamp, Timestamp),
+    limit: usize,
+) -> Result<Vec<OpenRename>, IndexError> {
+    if after >= through {
+        return Ok(Vec::new());
+    }
+    let behind = |at| [keys::rename(Stamp::new(at, origin)), vec![0]].concat();
+    collect(kv, &behind(after), &behind(through), limit, |row, value| {
+        let stamp = keys::parse_rename(row).ok_or_else(|| IndexError::key(row))?;
+        Ok(Some(OpenRename { stamp, row: decode(row, value)? }))
+    })
+}
+
+/// Whether a datacenter has open renames from before this incarnation.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn has_renames_before(kv: &dyn KvRead, origin: DatacenterId, incarnation: Incarnation) -> Result<bool, IndexError> {
+    let first = open_renames(kv, origin, (Timestamp::ZERO, Timestamp::MAX), 1)?;
+    Ok(first.first().is_some_and(|rename| rename.row.incarnation < incarnation))
+}
+
+/// The stamp of the entry that removed an old name; `kv` is the partition of that name. `None` if there is none here.
+///
+/// # Errors
+/// `IndexError` when the store fails or the row is damaged.
+pub fn removed_at(kv: &dyn KvRead, bucket: BucketId, name: &OldName) -> Result<Option<Stamp>, IndexError> {
+    Ok(read::<MovedRow>(kv, &keys::moved(bucket, &name.key, name.version))?.map(|mark| mark.moved))
+}
+
+/// An old name that a rename has removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemovedName {
+    /// Of the entry that removed it.
+    pub removed: Stamp,
+    pub bucket: BucketId,
+    pub key: ObjectKey,
+    pub version: Stamp,
+}
+
+/// Up to `limit` old names that a datacenter has removed after a time, the oldest first.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn removed_names(
+    kv: &dyn KvRead,
+    origin: DatacenterId,
+    after: Timestamp,
+    limit: usize,
+) -> Result<Vec<RemovedName>, IndexError> {
+    collect(kv, &keys::moved_behind(after), &keys::successor(keys::MOVED_AT.to_vec()), limit, |row, _| {
+        let (removed, mark) = keys::parse_moved_at(row).ok_or_else(|| IndexError::key(row))?;
+        let (bucket, key, version) = keys::parse_moved(mark).ok_or_else(|| IndexError::key(row))?;
+        Ok((removed.datacenter == origin).then_some(RemovedName { removed, bucket, key, version }))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::Row;
+    use crate::testing::{BUCKET, chunk, key, place, stamp};
+
+    #[test]
+    fn golden_bytes() {
+        let old_names = vec![OldName { key: key("a"), version: stamp(200, 1), origin: place(7) }];
+        let row = RenameRow { incarnation: Incarnation(2), bucket: BUCKET, old_names, chunks: vec![chunk(1, 1001)] };
+        assert_eq!(RenameRow::from_record(&row.to_record()).unwrap(), row);
+        let record = row.to_record();
+        assert_eq!(
+            hex::encode(&record[..record.len() - 4]),
+            "5e0102b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7010161c801010007\
+             0181068180c0c4e78a8d09a18695bb08e907818080804480808080e0f39f8005"
+        );
+        assert_eq!(keys::parse_rename(&keys::rename(stamp(200, 1))), Some(stamp(200, 1)));
+    }
+}

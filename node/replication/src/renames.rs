@@ -1,0 +1,186 @@
+//! Completes renames of which this datacenter has the new name, but not the removal of the old one: the datacenter that
+//! made them has lost the end of a log (`meridian_index`, `old_names`). Undoes those of a forgotten datacenter of which
+//! only the removal is here.
+//!
+//! Every rename is checked, in every datacenter, by the leader of the partition with its new name. Usually the old name
+//! is removed already, and only the row of the rename is dropped.
+//!
+//! Invariants (`one-owner-after-a-move`): a row is dropped only when every member has the removal of each old name; the
+//! renames of a lost datacenter are complete before it is forgotten; a datacenter that has lost some of its own entries
+//! deletes no bytes before its earlier renames are complete.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use meridian_index::kv::KvRead;
+use meridian_index::{OpenRename, Operation, Outcome, RemovedName, queries};
+use meridian_meta::ReadView;
+use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
+
+use crate::driver::{Inner, Replication};
+use crate::reclaim::{RECLAIM_LEVEL, in_words};
+
+/// Time between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+/// The datacenter that renames has this long to remove the old name itself, also if its coordinator has failed.
+const LEFT_AFTER_MS: u64 = 40_000;
+/// Renames that are checked together.
+const RENAMES_IN_BATCH: usize = 128;
+
+impl Replication {
+    /// Completes the renames that every member has, and drops their rows; never returns.
+    pub async fn complete_renames(self) {
+        let inner = &self.inner;
+        loop {
+            tokio::time::sleep(ROUND_INTERVAL).await;
+            if inner.control.feature_level() < RECLAIM_LEVEL {
+                continue;
+            }
+            for partition in inner.meta.partitions().filter(|one| !one.is_catalog() && inner.meta.serving(*one)) {
+                if let Err(reason) = inner.complete_settled_renames(partition).await {
+                    tracing::debug!(%partition, reason, "renames are checked in the next round");
+                }
+            }
+        }
+    }
+}
+
+impl Inner {
+    async fn complete_settled_renames(&self, partition: PartitionId) -> Result<(), String> {
+        let settled = self.stable.lock().times().settled;
+        let left = Timestamp::from_unix_ms(settled.unix_ms().saturating_sub(LEFT_AFTER_MS));
+        let view = || self.meta.local_view(partition).map_err(in_words);
+        let origins = self.origins(&view()?)?;
+        for origin in origins {
+            let mut after = Timestamp::ZERO;
+            loop {
+                let renames = queries::open_renames(&view()?, origin, (after, settled), RENAMES_IN_BATCH);
+                let renames = renames.map_err(in_words)?;
+                let Some(last) = renames.last() else { break };
+                after = last.stamp.timestamp;
+                let stamps = self.remove_old_names(&renames, left, settled).await?;
+                if !stamps.is_empty() {
+                    self.meta.forget_renames(partition, stamps).await.map_err(in_words)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves one name to each object that a lost datacenter has renamed. Call it when everything is here that any
+    /// survivor has of its logs, and before it is forgotten.
+    pub(crate) async fn complete_renames_of(&self, lost: DatacenterId) -> Result<(), String> {
+        let partitions = || self.meta.partitions().filter(|partition| !partition.is_catalog());
+        let (mut renamed, mut known_through) = (BTreeSet::new(), Timestamp::MAX);
+        for partition in partitions() {
+            let view = self.meta.read(partition).await.map_err(in_words)?;
+            known_through = known_through.min(queries::cursor(&view, lost).map_err(in_words)?.applied_through);
+            // Of all datacenters: a key must not fall back to a version that another lost one has renamed.
+            for origin in self.origins(&view)? {
+                let mut after = Timestamp::ZERO;
+                loop {
+                    let view = self.meta.read(partition).await.map_err(in_words)?;
+                    let renames = queries::open_renames(&view, origin, (after, Timestamp::MAX), RENAMES_IN_BATCH);
+                    let renames = renames.map_err(in_words)?;
+                    let Some(last) = renames.last() else { break };
+                    after = last.stamp.timestamp;
+                    self.remove_old_names(&renames, Timestamp::MAX, Timestamp::ZERO).await?;
+                    for OpenRename { row, .. } in &renames {
+                        let names = row.old_names.iter();
+                        renamed.extend(names.map(|name| (self.partition_of(row.bucket, &name.key), name.version)));
+                    }
+                }
+            }
+        }
+        // A removal after `known_through` is not settled, so its rename is still open if its new name has arrived.
+        for partition in partitions() {
+            let mut after = known_through;
+            loop {
+                let view = self.meta.read(partition).await.map_err(in_words)?;
+                let names = queries::removed_names(&view, lost, after, RENAMES_IN_BATCH).map_err(in_words)?;
+                let Some(last) = names.last() else { break };
+                after = last.removed.timestamp;
+                let left = names.into_iter().filter(|name| !renamed.contains(&(partition, name.version)));
+                try_join_all(left.map(|name| self.restore_old_name(partition, name))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The datacenters whose logs a partition has.
+    fn origins(&self, view: &dyn KvRead) -> Result<Vec<DatacenterId>, String> {
+        let cursors = queries::state(view).map_err(in_words)?.cursors;
+        Ok(cursors.iter().map(|(origin, _)| origin).chain([self.own()]).collect())
+    }
+
+    fn partition_of(&self, bucket: BucketId, key: &ObjectKey) -> PartitionId {
+        partition_of(bucket, key, self.meta.partition_count())
+    }
+
+    async fn restore_old_name(&self, partition: PartitionId, name: RemovedName) -> Result<(), String> {
+        let (key, request) = (name.key.clone(), meridian_env::entropy::request_id());
+        let restored = self.meta.propose(partition, request, Operation::restore_old_name(name), Timestamp::ZERO).await;
+        match restored.map_err(in_words)? {
+            Outcome::Stored { .. } => tracing::info!(%key, "an object has its old name again: its new one was lost"),
+            Outcome::NoSuchVersion | Outcome::BucketGone => {} // it was restored, or written since
+            other => return Err(format!("the old name {key} can't be restored now: {other:?}")),
+        }
+        Ok(())
+    }
+
+    /// Removes the old names that are left of renames up to `left`. Returns the renames whose old names were all
+    /// removed at or below `settled`.
+    async fn remove_old_names(
+        &self,
+        renames: &[OpenRename],
+        left: Timestamp,
+        settled: Timestamp,
+    ) -> Result<Vec<Stamp>, String> {
+        let mut views = BTreeMap::<PartitionId, ReadView>::new();
+        let (mut complete, mut removals) = (Vec::new(), Vec::new());
+        for OpenRename { stamp, row } in renames {
+            let mut is_complete = true;
+            for name in &row.old_names {
+                let partition = self.partition_of(row.bucket, &name.key);
+                let view = match views.entry(partition) {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(new) => new.insert(self.meta.read(partition).await.map_err(in_words)?),
+                };
+                let removed_at = queries::removed_at(view, row.bucket, name).map_err(in_words)?;
+                is_complete &= removed_at.is_some_and(|at| at.timestamp <= settled);
+                if removed_at.is_some() || stamp.timestamp > left {
+                    continue;
+                }
+                let (bucket, chunks) = (row.bucket, row.chunks.clone());
+                let operation = Operation::RemoveOldName { bucket, name: name.clone(), chunks };
+                removals.push(async move {
+                    let request = meridian_env::entropy::request_id();
+                    match self.meta.propose(partition, request, operation, stamp.timestamp).await.map_err(in_words)? {
+                        Outcome::LoanEnded => {
+                            tracing::info!(key = %name.key, "removed the old name of a renamed object")
+                        }
+                        other => return Err(format!("the old name {} can't be removed now: {other:?}", name.key)),
+                    }
+                    Ok(())
+                });
+            }
+            complete.extend(is_complete.then_some(*stamp));
+        }
+        try_join_all(removals).await?;
+        Ok(complete)
+    }
+
+    /// Whether this datacenter may have made renames before this incarnation whose old names are still there.
+    pub(crate) async fn has_renames_before(&self, incarnation: Incarnation) -> Result<bool, String> {
+        for partition in self.meta.partitions().filter(|partition| !partition.is_catalog()) {
+            let view = self.meta.read(partition).await.map_err(in_words)?;
+            let is_incomplete = queries::state(&view).map_err(in_words)?.is_incomplete;
+            if is_incomplete || queries::has_renames_before(&view, self.own(), incarnation).map_err(in_words)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
