@@ -59,6 +59,9 @@ pub struct MountArgs {
     /// Allow no changes.
     #[arg(long)]
     pub read_only: bool,
+    /// Do not run programs from the mount.
+    #[arg(long)]
+    pub no_exec: bool,
     /// Return as soon as the files are there, and go on in the background.
     #[arg(long)]
     pub background: bool,
@@ -95,7 +98,8 @@ fn flags_of(options: &str) -> Vec<OsString> {
     let wanted = wanted.filter(|option| !IGNORED_OPTIONS.contains(option) && !option.starts_with("x-"));
     let flag = |option: &str| match option {
         "ro" => "--read-only".into(),
-        "noexec" | "nosuid" | "nodev" | "noatime" => OsString::new(), // always so
+        "noexec" => "--no-exec".into(),
+        "nosuid" | "nodev" | "noatime" => OsString::new(), // always so
         option => {
             let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
             let name = name.replace('_', "-");
@@ -116,12 +120,12 @@ mod tests {
     fn lines_of_fstab_become_arguments() {
         let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
         let line = "/sbin/mount.meridian photos/2026 /mnt -n -o rw,_netdev,allow_other,x-systemd.automount,\
-            write-buffer-mib=64,ready_file=/etc/meridian/ready.json,ro,umask=027";
+            write-buffer-mib=64,ready_file=/etc/meridian/ready.json,ro,noexec,umask=027";
         let cli = Cli::try_parse_from(words_of_helper(&words(line)).unwrap()).unwrap();
         let Command::Mount(mount) = cli.command else { panic!("another command") };
         assert_eq!((mount.source.as_str(), mount.directory), ("photos/2026", "/mnt".into()));
         assert_eq!((mount.write_buffer_mib, mount.umask), (64, 0o027));
-        assert!(mount.allow_other && mount.read_only && mount.background);
+        assert!(mount.allow_other && mount.read_only && mount.no_exec && mount.background);
         assert!(cli.connection.ready_file.is_some());
         assert_eq!(words_of_helper(&words("/usr/bin/meridian mount a b")), None);
     }

@@ -167,7 +167,57 @@ def test_sqlite_in_rollback_mode(disk, elsewhere):
     there.close()
 
 
-def test_vim_replaces_a_file(disk, s3, bucket):
+def test_sqlite_is_written_through_two_mounts(cluster, bucket, disk, tmp_path):
+    with Mount(cluster, bucket, tmp_path / "second", "--datacenter", "dc-a") as second:
+        one = sqlite3.connect(disk / "store.db")
+        one.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, text TEXT)")
+        other = sqlite3.connect(second / "store.db")
+        try:
+            for round_ in range(10):
+                with one if round_ % 2 else other as writer:
+                    writer.executemany("INSERT INTO t (text) VALUES (?)", [("x" * 200,)] * 50)
+            for reader in (one, other):
+                assert reader.execute("SELECT count(*) FROM t").fetchone() == (500,)
+                assert reader.execute("PRAGMA integrity_check").fetchone() == ("ok",)
+        finally:
+            one.close()
+            other.close()
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_a_rename_moves_no_bytes_where_the_file_was_written(disk, elsewhere, s3, bucket, is_encrypted):
+    if is_encrypted:
+        rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+        s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [rule]})
+    data = os.urandom(17 * MIB)
+    (disk / "old").write_bytes(data)
+    (disk / "old").chmod(0o600)
+    (disk / "old").rename(disk / "new")
+    assert s3.head_object(Bucket=bucket, Key="new")["ETag"].endswith('-3"'), "a copy would have no parts"
+    there = elsewhere()
+    (there / "new").rename(there / "copied")
+    assert (os.listdir(there), (there / "copied").stat().st_mode & 0o777) == (["copied"], 0o600)
+    assert (there / "copied").read_bytes() == data
+
+
+def test_attributes_follow_posix(disk):
+    group = 4242 if os.getuid() == 0 else os.getgid()
+    (disk / "shared").mkdir()
+    os.chown(disk / "shared", -1, group)
+    (disk / "shared").chmod(0o2775)
+    (disk / "shared/sub").mkdir()
+    (disk / "shared/file").touch()
+    file, sub = (disk / "shared/file").stat(), (disk / "shared/sub").stat()
+    assert (file.st_gid, sub.st_gid, sub.st_mode & 0o2000) == (group, group, 0o2000)
+    modified = (disk / "shared").stat().st_mtime_ns
+    (disk / "shared").chmod(0o775)
+    assert (disk / "shared").stat().st_mtime_ns == modified
+    with open(disk / "shared/file") as opened:
+        (disk / "shared/file").unlink()
+        assert os.fstat(opened.fileno()).st_nlink == 0
+
+
+def test_vim_replaces_a_file(disk, elsewhere, s3, bucket):
     (disk / "letter.txt").write_text("Dear Ann\n" * 1000)
     (disk / "letter.txt").chmod(0o640)
     commands = [word for command in ("set backup backupskip=", "%s/Ann/Bob/", "wq") for word in ("-c", command)]
@@ -176,13 +226,15 @@ def test_vim_replaces_a_file(disk, s3, bucket):
     assert s3.get_object(Bucket=bucket, Key="letter.txt")["Body"].read() == b"Dear Bob\n" * 1000
     assert (disk / "letter.txt").stat().st_mode & 0o777 == 0o640
     assert (disk / "letter.txt~").read_text() == "Dear Ann\n" * 1000
+    assert (elsewhere() / "letter.txt").read_text() == "Dear Bob\n" * 1000
 
 
-def test_fio_finds_what_it_wrote_in_random_order(disk):
+def test_fio_finds_what_it_wrote_in_random_order(disk, elsewhere):
     size = 1024 if os.environ.get("FULL") == "1" else 48
     write = ["--rw=randwrite", "--bs=4k-64k", f"--size={size}m", "--ioengine=psync", "--end_fsync=1", "--randseed=7"]
     verify = ["--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0"]
     run(tool("fio"), "--name=verify", f"--directory={disk}", *write, *verify, timeout=1500)
+    run("cmp", disk / "verify.0.0", elsewhere() / "verify.0.0", timeout=600)
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """WebDAV at the REST port: the litmus suite, rclone, and the permissions of users."""
 
 import base64
+import hashlib
 import http.client
 import shutil
 import subprocess
@@ -44,6 +45,21 @@ def test_files_are_objects(cluster, s3, folder):
     assert [key["Key"] for key in s3.list_objects_v2(Bucket=folder).get("Contents", []) if not key["Key"].startswith(".meridian/")] == []
 
 
+def test_a_move_that_fails_or_is_repeated_keeps_its_destination(cluster, s3, bucket, folder):
+    def move(source, destination):
+        return dav(cluster, "MOVE", f"/dav/{source}", headers={"Destination": f"{rest_of(cluster)}/dav/{destination}"})[0]
+
+    s3.put_object(Bucket=folder, Key="old/left", Body=b"left")
+    s3.put_object(Bucket=bucket, Key="other", Body=b"other")
+    assert move(f"{folder}/old/left", f"{bucket}/other") == 502
+    assert dav(cluster, "GET", f"/dav/{bucket}/other") == (200, b"other")
+    # What an interrupted move of the directory has left.
+    s3.put_object(Bucket=folder, Key="new/moved", Body=b"moved")
+    s3.put_object(Bucket=folder, Key=".meridian/renames/" + hashlib.sha256(b"old\0new").hexdigest())
+    assert move(f"{folder}/old/", f"{folder}/new/") == 201
+    assert [item["Key"] for item in s3.list_objects_v2(Bucket=folder)["Contents"]] == ["new/left", "new/moved"]
+
+
 def test_users_have_their_permissions(cluster, folder):
     assert dav(cluster, "PUT", f"/dav/{folder}/f", b"x")[0] == 201
     assert dav(cluster, "GET", f"/dav/{folder}/f", user="bob")[0] in (403, 404)
@@ -60,7 +76,7 @@ def test_litmus(cluster, folder, tmp_path):
     if not shutil.which("litmus"):
         pytest.skip("litmus is not installed")
     access_key, secret_key = KEYS["ann"]
-    words = ["litmus", "-k", f"{rest_of(cluster)}/dav/{folder}/", access_key, secret_key]
+    words = ["litmus", f"{rest_of(cluster)}/dav/{folder}/", access_key, secret_key]
     done = subprocess.run(words, capture_output=True, text=True, timeout=170, cwd=tmp_path)  # it writes logs there
     assert done.returncode == 0, done.stdout[-4000:]
 

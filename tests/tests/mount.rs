@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use meridian_tests::{Cluster, ClusterOptions, Lacking, Random, Shape, program, skipped, wait_until};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, Lines};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const MIB: usize = 1 << 20;
@@ -289,6 +290,7 @@ async fn writers_wait_while_the_store_is_down() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(200)).await;
         ensure!(written.load(Ordering::Relaxed) <= last, "writers went on without a store");
         let used = memory(mount.process.id())?.saturating_sub(before);
+        // The budget, and what the allocator and the requests of the kernel take beside it.
         ensure!(used <= 64 * MIB, "the mount has taken {} MiB", used / MIB);
     }
     cluster.spawn("dev")?;
@@ -303,8 +305,99 @@ async fn writers_wait_while_the_store_is_down() -> Result<()> {
         });
         ensure!(stored.len() == pieces * MIB && is_whole, "f{writer} has other bytes");
     }
-    // The buffer is free again: a file that needs all of it can be written.
-    let path = mount.directory.join("last");
-    tokio::task::spawn_blocking(move || fs::write(path, vec![1; 40 * MIB])).await??;
+    check_whole_budget(&cluster, &mount).await?;
+    mount.stop().await
+}
+
+/// A Python program in the directory of a mount, which runs one line at a time.
+struct Program {
+    process: tokio::process::Child,
+    done: Lines<tokio::io::BufReader<tokio::process::ChildStdout>>,
+}
+
+impl Program {
+    fn start(mount: &Mount) -> Result<Self> {
+        let script = "import os, sys\nM = 1 << 20\nfor line in sys.stdin:\n    exec(line)\n    print(flush=True)";
+        let mut command = tokio::process::Command::new("python3");
+        command.args(["-c", script]).current_dir(&mount.directory).kill_on_drop(true);
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let done = tokio::io::BufReader::new(process.stdout.take().context("its output")?).lines();
+        Ok(Self { process, done })
+    }
+
+    async fn begin(&mut self, line: &str) -> Result<()> {
+        Ok(self.process.stdin.as_mut().context("its input")?.write_all(format!("{line}\n").as_bytes()).await?)
+    }
+
+    async fn run(&mut self, line: &str) -> Result<()> {
+        self.begin(line).await?;
+        let done = tokio::time::timeout(DEADLINE, self.done.next_line()).await;
+        done.with_context(|| format!("{line} does not end"))??.map(drop).with_context(|| format!("{line} failed"))
+    }
+}
+
+/// Both parts of a budget of 16 MiB are free: two files get one each while nothing can be stored.
+async fn check_whole_budget(cluster: &Cluster, mount: &Mount) -> Result<()> {
+    let mut program = Program::start(mount)?;
+    program.run("one, other = (open(name, 'wb', 0) for name in ('one', 'other'))").await?;
+    cluster.freeze("dev")?;
+    let written = program.run("one.write(bytes(M)); other.write(bytes(M))").await;
+    cluster.thaw("dev")?;
+    written.context("a reservation was not released")?;
+    program.run("one.close(); other.close()").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_budget_is_whole_after_a_kill_a_truncation_and_an_unmount_in_the_middle() -> Result<()> {
+    if let Some(why) = lacking() {
+        skipped("the_budget_is_whole_after_a_kill_a_truncation_and_an_unmount_in_the_middle", &why);
+        return Ok(());
+    }
+    let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
+    let s3 = cluster.s3("dc-a");
+    s3.create_bucket("disk").await?;
+    let has = async |key: &str, mib: usize| {
+        let stored = s3.get("disk", key).await?.with_context(|| format!("{key} is missing"))?;
+        ensure!(stored.len() == mib * MIB && stored.iter().all(|byte| *byte == b'x'), "{key}: {}", stored.len());
+        Ok(())
+    };
+    let start = async || Mount::start(&cluster, "disk", "mnt", &["--write-buffer-mib", "16"]).await;
+    let mount = start().await?;
+
+    // A writer is killed while it has parts in memory and in an upload.
+    let mut program = Program::start(&mount)?;
+    program.run("file = open('killed', 'wb', 0); file.write(b'x' * 12 * M)").await?;
+    cluster.freeze("dev")?;
+    program.begin("file.write(b'x' * 64 * M)").await?;
+    program.process.start_kill()?;
+    cluster.thaw("dev")?;
+    program.process.wait().await?;
+    check_whole_budget(&cluster, &mount).await?;
+
+    let mut program = Program::start(&mount)?;
+    program.run("file = open('cut', 'wb', 0); file.write(b'x' * 20 * M); file.truncate(3 * M); file.close()").await?;
+    has("cut", 3).await?;
+    check_whole_budget(&cluster, &mount).await?;
+
+    // The mount is stopped: the writer can finish.
+    program.run("file = open('unmounted', 'wb', 0); file.write(b'x' * 12 * M)").await?;
+    let directory = mount.directory.clone();
+    let finishing = async move {
+        wait_until("the unmount", DEADLINE, async || !is_mounted(&directory)).await?;
+        program.run("file.write(b'x' * 20 * M); file.close(); os.chdir('/')").await
+    };
+    tokio::try_join!(mount.stop(), finishing)?;
+    has("unmounted", 32).await?;
+
+    // The mount is killed: what was synced is there, and the writer gets an error.
+    let mount = start().await?;
+    let mut program = Program::start(&mount)?;
+    program.run("file = open('crashed', 'wb', 0); file.write(b'x' * 20 * M); os.fsync(file.fileno())").await?;
+    program.run("file.write(b'x' * 6 * M)").await?;
+    drop(mount);
+    ensure!(program.run("os.fsync(file.fileno())").await.is_err(), "bytes that are lost were reported as durable");
+    has("crashed", 20).await?;
+    let mount = start().await?;
+    check_whole_budget(&cluster, &mount).await?;
     mount.stop().await
 }

@@ -42,11 +42,16 @@ async fn start() -> Result<LinkedCluster> {
     }
     linked.cluster.wait_replicated("dc-b", &[])?;
     // It waits for the feature level of both datacenters.
-    let in_place = [("x-amz-copy-source", "renamed/first"), ("x-meridian-move", "true")];
     let is_offered = async || {
-        s3.put(BUCKET, "first", "x").await.is_ok()
-            && (s3.call(Method::PUT, &object_path(BUCKET, "second"), &in_place, "").await)
-                .is_ok_and(|response| response.header("x-meridian-moved").is_some())
+        let written = async {
+            s3.put(BUCKET, "first", "x").await?;
+            let before = bytes_in(&linked.cluster, "dc-a", "length")?;
+            s3.call(Method::PUT, "/renamed/second?renameObject", &[("x-amz-rename-source", "first")], "")
+                .await?
+                .ok()?;
+            anyhow::Ok(bytes_in(&linked.cluster, "dc-a", "length")? - before)
+        };
+        written.await.is_ok_and(|bytes| bytes == 0)
     };
     wait_until("renames without a copy", DEADLINE, is_offered).await?;
     linked.cluster.wait_replicated("dc-b", &[])?;

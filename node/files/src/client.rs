@@ -6,8 +6,8 @@
 //! Two headers make use of what this store can do and S3 can't; other stores ignore them (ADR 0208):
 //!
 //! ```text
-//! x-meridian-move: true       CopyObject also removes the source, in one step and without moving bytes, if it can.
-//!                             The response then has the header `x-meridian-moved: true`
+//! x-meridian-move: true       CopyObject also removes the source, without moving bytes if it can. The result then
+//!                             has the element `Moved`
 //! x-meridian-in-place: true   CopyObject of an object onto itself only replaces its user metadata
 //! x-meridian-metadata: true   ListObjectsV2 also returns the POSIX attributes of each object
 //! ```
@@ -192,7 +192,7 @@ impl Client {
         let response = self.call(Method::PUT, &path_of(bucket, to), &headers, Bytes::new()).await;
         let response = response.map_err(|error| if error == FileError::Changed { FileError::Exists } else { error })?;
         checked(&response)?;
-        if response.headers().contains_key("x-meridian-moved") {
+        if element(&text_of(&response), "Moved").is_some() {
             return Ok(());
         }
         self.delete(bucket, from).await

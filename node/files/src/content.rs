@@ -61,6 +61,8 @@ pub struct ContentConfig {
     pub cache: ReadCache,
     /// Called when a writer has to wait: commits files that hold buffered parts and are not written now.
     pub on_pressure: Arc<dyn Fn() + Send + Sync>,
+    /// Whether a reader continues with the new version when another client replaces the file. Otherwise it fails.
+    pub follows_writers: bool,
 }
 
 pub struct FileContent {
@@ -245,7 +247,7 @@ impl FileContent {
             let Some(stored) = stored else { return Ok(Bytes::new()) };
             drop(state); // other readers go on meanwhile
             return match self.read_stored(&key, &stored, range.clone()).await {
-                Err(FileError::Changed) => self.read_changed(range).await,
+                Err(FileError::Changed) if self.config.follows_writers => self.read_changed(range).await,
                 read => read,
             };
         }

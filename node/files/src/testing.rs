@@ -90,6 +90,7 @@ impl Store {
             buffer: buffer.clone(),
             cache: ReadCache::new(1 << 20),
             on_pressure: Arc::new(|| {}),
+            follows_writers: true,
         }
     }
 
@@ -171,12 +172,13 @@ impl Store {
                 let is_replaced = header("x-amz-metadata-directive").is_some();
                 let metadata = if is_replaced { metadata_of(headers) } else { found.metadata };
                 let etag = self.store(&key, metadata, found.content);
-                let mut head = Vec::new();
+                let mut moved = "";
                 if header("x-meridian-move").is_some() {
                     self.objects.lock().remove(&from);
-                    head.push(("x-meridian-moved", "true".to_owned()));
+                    moved = "<Moved>true</Moved>";
                 }
-                response(StatusCode::OK, &head, format!("<CopyObjectResult><ETag>\"{etag}\"</ETag></CopyObjectResult>"))
+                let result = format!("<CopyObjectResult><ETag>\"{etag}\"</ETag>{moved}</CopyObjectResult>");
+                response(StatusCode::OK, &[], result)
             }
             (&Method::DELETE, None) => {
                 self.objects.lock().remove(&key);

@@ -230,7 +230,7 @@ impl FileTree {
         match target.map(|found| found.attributes.kind == FileKind::Directory) {
             Err(FileError::NotFound) => {}
             Err(error) => return Err(error),
-            Ok(true) if is_directory && self.has_begun(&old, &new).await? => {}
+            Ok(true) if is_directory && self.has_begun(from, to).await? => {}
             Ok(_) if is_new => return Err(FileError::Exists),
             Ok(true) if !is_directory => return Err(FileError::IsDirectory),
             Ok(false) if is_directory => return Err(FileError::NotDirectory),
@@ -268,8 +268,8 @@ impl FileTree {
     }
 
     /// Whether this rename of a directory was interrupted.
-    async fn has_begun(&self, old: &str, new: &str) -> Result<bool, FileError> {
-        match self.client.head(&self.bucket, &rename_record(old, new)).await {
+    pub async fn has_begun(&self, from: &str, to: &str) -> Result<bool, FileError> {
+        match self.client.head(&self.bucket, &rename_record(&self.key(from)?, &self.key(to)?)).await {
             Ok(_) => Ok(true),
             Err(FileError::NotFound) => Ok(false),
             Err(error) => Err(error),
@@ -320,6 +320,9 @@ impl FileTree {
             let Page { objects, .. } = self.client.list(&self.bucket, &prefix, false, None, PAGE_KEYS).await?;
             if objects.is_empty() {
                 return Ok(count);
+            }
+            if count > 0 {
+                tracing::info!(directory = prefix, files = count, "the rename of a large directory goes on");
             }
             count += objects.len();
             let changes = objects.into_iter().map(|(key, _)| change(key));

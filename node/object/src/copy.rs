@@ -72,6 +72,17 @@ impl Objects {
         source_key: Option<CustomerKey>,
         requested: RequestedEncryption,
     ) -> Result<(PutOutcome, ObjectInfo), ObjectError> {
+        self.copy_up_to(PART_SIZE_MAX, request, source_key, requested).await
+    }
+
+    /// `copy_with_keys` of at most `size_max` bytes.
+    pub(crate) async fn copy_up_to(
+        &self,
+        size_max: u64,
+        request: CopyRequest,
+        source_key: Option<CustomerKey>,
+        requested: RequestedEncryption,
+    ) -> Result<(PutOutcome, ObjectInfo), ObjectError> {
         let (source, data_key) = self.inner.copy_source(&request.source, source_key.as_ref()).await?;
         let source_id = (&request.source.bucket, &request.source.key);
         // A named version is restored by a copy onto its key (S3).
@@ -80,8 +91,8 @@ impl Objects {
             return Err(ObjectError::CopyOntoItself);
         }
         let size = source.info.size;
-        if size > PART_SIZE_MAX {
-            return Err(ObjectError::CopySourceTooLarge { size, size_max: PART_SIZE_MAX });
+        if size > size_max {
+            return Err(ObjectError::CopySourceTooLarge { size, size_max });
         }
         let attributes = copied_attributes(&request, &source.info.attributes);
         let body = source.open(&self.inner, data_key, 0..size).await?;
@@ -101,7 +112,7 @@ impl Objects {
             condition: request.condition,
             finish: Some(finish),
         };
-        Ok((self.put_with_key(put, requested).await?, source.info))
+        Ok((self.put_up_to(size_max, put, requested).await?, source.info))
     }
 }
 

@@ -62,8 +62,18 @@ impl Objects {
     ///
     /// # Errors
     /// Those of `put`; `Refused` for a missing key.
-    pub async fn put_with_key(
+    pub fn put_with_key(
         &self,
+        request: PutRequest,
+        requested: RequestedEncryption,
+    ) -> impl Future<Output = Result<PutOutcome, ObjectError>> {
+        self.put_up_to(PART_SIZE_MAX, request, requested)
+    }
+
+    /// `put_with_key` of at most `size_max` bytes.
+    pub(crate) async fn put_up_to(
+        &self,
+        size_max: u64,
         request: PutRequest,
         requested: RequestedEncryption,
     ) -> Result<PutOutcome, ObjectError> {
@@ -81,7 +91,7 @@ impl Objects {
         attributes.encryption.clone_from(&encryption);
         let code = inner.code_of(&bucket);
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
-        let stored = store_body(inner, code, request.body, request.length, PART_SIZE_MAX, cipher).await?;
+        let stored = store_body(inner, code, request.body, request.length, size_max, cipher).await?;
         check_md5(request.content_md5, stored.md5)?;
         let checksums = request.finish.map_or(Ok(Vec::new()), |finish| finish())?;
         let (size, etag) = (stored.size, NewEncryption::etag(new.as_ref(), stored.md5));

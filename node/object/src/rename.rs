@@ -14,6 +14,7 @@ use meridian_index::{
     Attributes, BucketRow, Condition, EncryptionMethod, LoanDecision, LoanName, ObjectBody, ObjectVersion, OldName,
     OpenLoan, Operation, Outcome, VersionMode, Wanted, queries,
 };
+use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, FeatureLevel, ObjectKey, PartitionId, Stamp, Timestamp};
 
 use crate::bytes_in::greatest_stamp;
@@ -53,20 +54,22 @@ pub struct RenameRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenameOutcome {
-    /// That of the object before.
+    /// That of the object before, unless it was copied.
     pub etag: String,
     pub stamp: Stamp,
+    pub is_copied: bool,
+    /// The old name was written during the copy. That write stays.
+    pub is_written: bool,
 }
 
 impl Objects {
-    /// Renames an object. One whose bytes can't stay where they are is copied and deleted, up to 5 GiB. Returns false
-    /// if the old name was written in between: that write stays.
+    /// Renames an object. One whose bytes can't stay where they are is copied and deleted.
     ///
     /// # Errors
-    /// Those of `rename_in_place`, `copy` and `delete`.
-    pub async fn rename(&self, request: RenameRequest) -> Result<bool, ObjectError> {
-        if self.rename_in_place(request.clone()).await?.is_some() {
-            return Ok(true);
+    /// `NoSuchBucket`, `NoSuchKey`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`; those of `copy`.
+    pub async fn rename(&self, request: RenameRequest) -> Result<RenameOutcome, ObjectError> {
+        if let Some(renamed) = self.rename_in_place(request.clone()).await? {
+            return Ok(renamed);
         }
         let RenameRequest { bucket, from, to, condition, source } = request;
         let (key, preconditions) = (from.clone(), Preconditions::default());
@@ -95,24 +98,24 @@ impl Objects {
             changes: false,
             digest: None,
         };
-        let (_, copied) = self.copy_with_keys(copy, None, encryption).await.map_err(|error| match error {
-            ObjectError::PreconditionFailed("x-amz-copy-source-If-Match") => ObjectError::Busy(REPLACED),
-            error => error,
-        })?;
+        let (new, copied) =
+            self.copy_up_to(OBJECT_SIZE_MAX, copy, None, encryption).await.map_err(|error| match error {
+                ObjectError::PreconditionFailed("x-amz-copy-source-If-Match") => ObjectError::Busy(REPLACED),
+                error => error,
+            })?;
         // Not by its stamp: an object that is being imported gets another one when it arrives.
         let condition = Condition::Matches(Wanted { etag: Some(copied.etag), ..Wanted::default() });
-        match self.delete(&bucket, DeleteItem { key: from, version: None, condition, bypass_governance: false }).await {
-            Ok(_) | Err(ObjectError::NoSuchKey { .. }) => Ok(true),
-            Err(ObjectError::PreconditionFailed(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
+        let old = DeleteItem { key: from, version: None, condition, bypass_governance: false };
+        let is_written = match self.delete(&bucket, old).await {
+            Ok(_) | Err(ObjectError::NoSuchKey { .. }) => false,
+            Err(ObjectError::PreconditionFailed(_)) => true,
+            Err(error) => return Err(error),
+        };
+        Ok(RenameOutcome { etag: new.etag, stamp: new.stamp, is_copied: true, is_written })
     }
 
     /// Renames an object without moving its bytes. Returns `None`, and has changed nothing, if it has to be copied.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`, `NoSuchKey`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`.
-    pub async fn rename_in_place(&self, request: RenameRequest) -> Result<Option<RenameOutcome>, ObjectError> {
+    async fn rename_in_place(&self, request: RenameRequest) -> Result<Option<RenameOutcome>, ObjectError> {
         let inner = &self.inner;
         let RenameRequest { bucket, from, to, condition, source } = request;
         let bucket = inner.bucket_for_write(&bucket).await?;
@@ -237,7 +240,7 @@ impl Inner {
                 }
             },
         };
-        Ok(Some(RenameOutcome { etag, stamp }))
+        Ok(Some(RenameOutcome { etag, stamp, is_copied: false, is_written: false }))
     }
 
     /// Stores the object under its new key. Returns the stamp of that write.

@@ -23,12 +23,15 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
 use axum::routing::any;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dav_server::DavHandler;
+use dav_server::davpath::DavPath;
+use dav_server::fs::FsError;
 use meridian_files::{Client, FileError, ReadCache, WriteBuffer};
 use meridian_http_listener::Peer;
 use meridian_object::Objects;
@@ -107,8 +110,17 @@ async fn respond(State(state): State<DavState>, request: Request) -> Response {
     if let Err(too_many) = Caller::authenticated(&parts, false) {
         return too_many.response();
     }
+    let transfer = transfer_of(&parts);
     let request = Request::from_parts(parts, body);
-    let files = DavFiles::new(client, state.buffer.clone(), state.cache.clone());
+    let mut files = DavFiles::new(client, state.buffer.clone(), state.cache.clone());
+    if let Some((from, to)) = transfer {
+        match files.prepare_transfer(&from, to).await {
+            Ok(()) => {}
+            Err(FsError::IsRemote) => return refuse(StatusCode::BAD_GATEWAY, "the destination is in another bucket"),
+            Err(FsError::Forbidden) => return refuse(StatusCode::FORBIDDEN, "the source may not be read"),
+            Err(_) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "the source can't be read now"),
+        }
+    }
     let locks = DavLocks { shared: state.locks.clone(), files: files.clone() };
     let handler = DavHandler::builder()
         .filesystem(Box::new(files))
@@ -132,6 +144,17 @@ impl DavState {
         }
         known.insert(name, Instant::now() + KNOWN_FOR);
     }
+}
+
+/// The source and the destination of a MOVE or a COPY.
+fn transfer_of(parts: &Parts) -> Option<(DavPath, DavPath)> {
+    let destination = parts.headers.get("destination").filter(|_| matches!(parts.method.as_str(), "MOVE" | "COPY"))?;
+    let destination = Uri::try_from(destination.as_bytes()).ok()?;
+    let path_of = |uri: &Uri| {
+        let mut path = DavPath::new(uri.path()).ok()?;
+        path.set_prefix(PREFIX).ok().map(|()| path)
+    };
+    Some((path_of(&parts.uri)?, path_of(&destination)?))
 }
 
 fn is_wrong_key(reason: &str) -> bool {

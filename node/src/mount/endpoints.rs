@@ -15,13 +15,14 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use meridian_files::Transport;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::client::UsageError;
 use crate::output::remark;
 use crate::tls_client::{HttpClient, http_client};
 
-/// Deadline of one request, with a part as its body.
+/// Timeout of the response to a request with a part as its body, and of each piece of the response. A long copy sends
+/// spaces until it has ended.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 /// The longest response: a listing, or a block of a file.
 const RESPONSE_SIZE_MAX: usize = 64 << 20;
@@ -75,10 +76,15 @@ impl Endpoints {
     }
 
     async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String> {
-        let response = self.http.request(request.map(Full::new)).await.map_err(|error| error.to_string())?;
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, RESPONSE_SIZE_MAX).collect().await.map_err(|error| error.to_string())?;
-        Ok(Response::from_parts(head, body.to_bytes()))
+        let late = |_| "no response in time".to_owned();
+        let response = timeout(REQUEST_DEADLINE, self.http.request(request.map(Full::new))).await.map_err(late)?;
+        let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
+        let (mut body, mut pieces) = (Limited::new(body, RESPONSE_SIZE_MAX), Vec::new());
+        while let Some(frame) = timeout(REQUEST_DEADLINE, body.frame()).await.map_err(late)? {
+            pieces.extend(frame.map_err(|error| error.to_string())?.into_data());
+        }
+        let body = if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() };
+        Ok(Response::from_parts(head, body))
     }
 }
 
@@ -100,8 +106,7 @@ impl Transport for Endpoints {
                 uri.scheme_str().unwrap_or("http"),
                 uri.authority().map_or("", |authority| authority.as_str())
             );
-            let exchange = tokio::time::timeout(REQUEST_DEADLINE, self.exchange(request)).await;
-            let outcome = exchange.unwrap_or_else(|_| Err("no response in time".to_owned()));
+            let outcome = self.exchange(request).await;
             let is_served = outcome.as_ref().is_ok_and(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE);
             self.note(&address, is_served, outcome.is_ok());
             outcome.map_err(|reason| format!("{address}: {reason}"))

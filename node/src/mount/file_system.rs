@@ -5,15 +5,15 @@
 
 use std::ffi::OsStr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use fuser::{
     BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
-    Request, TimeOrNow, WriteFlags,
+    IoctlFlags, KernelConfig, LockOwner, Notifier, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs,
+    ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
 use meridian_files::{FileAttributes, FileError, FileKind, LockKind, LockRange, Owner};
 use tokio::runtime::Handle;
@@ -24,6 +24,8 @@ use crate::mount::mounted::{Mounted, NAME_LENGTH_MAX, NewAttributes, Node};
 /// How long the kernel may use attributes and names without a new request. Another mount's changes are seen after that,
 /// and at once when a file is opened.
 const CACHED: Duration = Duration::from_secs(1);
+/// The number of an entry that the kernel has not looked up.
+const UNKNOWN: INodeNo = INodeNo(0xffff_ffff);
 const FIRST: Generation = Generation(0);
 /// The unit of `st_blocks`, and the one of `df`.
 const BLOCK_SIZE: u64 = 512;
@@ -51,6 +53,8 @@ pub struct FileSystem {
     pub runtime: Handle,
     /// The requests that have no response yet.
     pub tasks: TaskTracker,
+    /// Set when the session exists.
+    pub kernel: Arc<OnceLock<Notifier>>,
 }
 
 fn errno(error: &FileError) -> Errno {
@@ -115,7 +119,7 @@ fn attr_of(node: &Node) -> FileAttr {
         crtime: modified,
         kind: kind_of(attributes.kind),
         perm: attributes.permissions as u16,
-        nlink: 1, // of a directory: it does not count its subdirectories
+        nlink: u32::from(!node.is_deleted), // of a directory: it does not count its subdirectories
         uid: attributes.uid,
         gid: attributes.gid,
         rdev: attributes.device,
@@ -401,11 +405,13 @@ impl Filesystem for FileSystem {
     }
 
     fn readdir(&self, _: &Request, number: INodeNo, handle: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+        let of = Arc::clone(&self.mounted);
         respond!(self, reply, |mounted| mounted.listing(handle.0, offset == 0), |listing| {
             let dots = [".", ".."].map(|name| (name, FileType::Directory));
             let named = listing.entries.iter();
             let named = named.map(|entry| (entry.name.as_str(), kind_of(entry.found.attributes.kind)));
             for (place, (name, kind)) in dots.into_iter().chain(named).enumerate().skip(offset as usize) {
+                let number = if place == 0 { number } else { of.number_in(&listing, name).map_or(UNKNOWN, INodeNo) };
                 if reply.add(number, place as u64 + 1, kind, name) {
                     break;
                 }
@@ -426,7 +432,7 @@ impl Filesystem for FileSystem {
         respond!(self, reply, |mounted| mounted.listing(handle.0, offset == 0), |listing| {
             // The kernel ignores the attributes of these two.
             let dot = FileAttributes::of(&[], true, of.tree.owner(), 0);
-            let dot = attr_of(&Node { number: number.0, attributes: dot, size: 0 });
+            let dot = attr_of(&Node { number: number.0, attributes: dot, size: 0, is_deleted: false });
             for (place, name) in [".", ".."].into_iter().enumerate().skip(offset as usize) {
                 if reply.add(number, place as u64 + 1, name, &Duration::ZERO, &dot, FIRST) {
                     return reply.ok();
@@ -547,18 +553,27 @@ impl Filesystem for FileSystem {
         reply: ReplyEmpty,
     ) {
         let (range, kind) = (LockRange { start, end }, (typ != F_UNLCK).then(|| lock_kind(typ)));
-        let mounted = Arc::clone(&self.mounted);
+        let (mounted, kernel) = (Arc::clone(&self.mounted), Arc::clone(&self.kernel));
         let task = async move {
             let mut delay = LOCK_DELAY_MIN;
             loop {
                 match mounted.set_lock(number.0, (owner.0, process), range, kind).await {
-                    Ok(()) => return reply.ok(),
+                    Ok(()) => break,
                     Err(FileError::Locked) if sleep && has_signal(process) => return reply.error(Errno::EINTR),
                     Err(FileError::Locked) if sleep => {}
                     Err(error) => return reply.error(errno(&error)),
                 }
                 tokio::time::sleep(delay).await;
                 delay = (delay * 2).min(LOCK_DELAY_MAX);
+            }
+            if kind.is_none() {
+                return reply.ok();
+            }
+            // The previous holder may have written in another mount. The kernel waits for reads that are in progress.
+            let dropping = move || kernel.get().map_or(Ok(()), |kernel| kernel.inval_inode(number, 0, 0));
+            match tokio::task::spawn_blocking(dropping).await {
+                Ok(Ok(())) => reply.ok(),
+                failure => reply.error(errno(&FileError::Failed(format!("the kernel keeps its cache: {failure:?}")))),
             }
         };
         self.tasks.spawn_on(task, &self.runtime);

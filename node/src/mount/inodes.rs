@@ -21,11 +21,24 @@ struct Node {
     changed: u64,
     /// When this mount has last changed the entries of the directory; nanoseconds since 1970.
     entries_ns: Option<i128>,
+    /// When this mount has last renamed it; nanoseconds since 1970.
+    renamed_ns: Option<i128>,
+    /// The group of new entries, if it is a directory with the setgid bit.
+    group: Option<u32>,
 }
 
 impl Node {
     fn new(path: String) -> Self {
-        Self { path: Some(path), lookups: 0, size: 0, is_refused: false, changed: 0, entries_ns: None }
+        Self {
+            path: Some(path),
+            lookups: 0,
+            size: 0,
+            is_refused: false,
+            changed: 0,
+            entries_ns: None,
+            renamed_ns: None,
+            group: None,
+        }
     }
 }
 
@@ -97,6 +110,28 @@ impl Inodes {
 
     pub fn entries_ns(&self, number: u64) -> Option<i128> {
         self.nodes.get(&number)?.entries_ns
+    }
+
+    pub fn renamed_ns(&self, number: u64) -> Option<i128> {
+        self.nodes.get(&number)?.renamed_ns
+    }
+
+    /// A file or directory has got this path by a rename.
+    pub fn note_rename(&mut self, path: &str, now_ns: i128) {
+        if let Some(node) = self.by_path.get(path).and_then(|number| self.nodes.get_mut(number)) {
+            node.renamed_ns = Some(now_ns);
+        }
+    }
+
+    /// The group that a directory gives to new entries.
+    pub fn group(&self, number: u64) -> Option<u32> {
+        self.nodes.get(&number)?.group
+    }
+
+    pub fn note_group(&mut self, number: u64, group: Option<u32>) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            node.group = group;
+        }
     }
 
     /// This mount has changed a file.

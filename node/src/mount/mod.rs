@@ -7,6 +7,7 @@ mod endpoints;
 mod file_system;
 mod inodes;
 mod mounted;
+mod renames;
 
 use std::io::{BufRead, BufReader, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -61,8 +62,11 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
     let mut signals = StopSignals::listen()?;
     let tasks = TaskTracker::new();
     let runtime = tokio::runtime::Handle::current();
-    let file_system = FileSystem { mounted: Arc::clone(&mounted), runtime, tasks: tasks.clone() };
+    let kernel = Arc::new(std::sync::OnceLock::new());
+    let file_system =
+        FileSystem { mounted: Arc::clone(&mounted), runtime, tasks: tasks.clone(), kernel: Arc::clone(&kernel) };
     let mut session = Session::new(file_system, &args.directory, &config(args)).map_err(|error| refused(&error))?;
+    kernel.get_or_init(|| session.notifier());
     let mut unmounter = session.unmount_callable();
     let mut running = tokio::task::spawn_blocking(move || session.run());
     let directory = args.directory.clone();
@@ -162,6 +166,9 @@ fn config(args: &MountArgs) -> fuser::Config {
     if args.read_only {
         config.mount_options.push(MountOption::RO);
     }
+    if args.no_exec {
+        config.mount_options.push(MountOption::NoExec);
+    }
     config.acl = if args.allow_other { SessionACL::All } else { SessionACL::Owner };
     config
 }
@@ -193,6 +200,7 @@ async fn prepare(connection: &ConnectionArgs, args: &MountArgs, pressure: &Arc<N
         buffer: WriteBuffer::new(args.write_buffer_mib << 20),
         cache: ReadCache::new(args.cache_mib << 20),
         on_pressure: Arc::new(move || waiting.notify_one()),
+        follows_writers: true,
     };
     Ok(Mounted::new(tree, content))
 }

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::mount::inodes::{Inodes, path_below};
+use crate::mount::renames::{Renames, is_within};
 
 /// A key for a file that was deleted while it was open.
 const DELETED_PREFIX: &str = ".meridian/deleted/";
@@ -33,6 +34,10 @@ const UNLIMITED_BYTES: u64 = 1 << 50;
 pub const NAME_LENGTH_MAX: usize = 255;
 /// How often idle files are looked for while writers wait for memory.
 const RELIEVE_EVERY: Duration = Duration::from_millis(100);
+/// New entries of a directory with this permission bit get its group.
+const SETGID: u32 = 0o2000;
+/// An open file of more bytes is not copied when it is replaced. Other mounts then miss its name for a moment.
+const COPIED_SIZE_MAX: u64 = 1 << 30;
 
 /// A file with handles.
 struct OpenFile {
@@ -49,6 +54,8 @@ pub struct Node {
     pub attributes: FileAttributes,
     /// Bytes.
     pub size: u64,
+    /// It is still open, and has no name.
+    pub is_deleted: bool,
 }
 
 /// Changes of attributes; `None` keeps the present value.
@@ -99,6 +106,7 @@ pub struct Mounted {
     inodes: Mutex<Inodes>,
     open: Mutex<BTreeMap<u64, OpenFile>>,
     directories: Mutex<BTreeMap<u64, OpenDirectory>>,
+    renames: Renames,
     next_handle: AtomicU64,
 }
 
@@ -111,6 +119,7 @@ impl Mounted {
             inodes: Mutex::new(Inodes::new()),
             open: Mutex::default(),
             directories: Mutex::default(),
+            renames: Renames::default(),
             next_handle: AtomicU64::new(1),
         }
     }
@@ -140,7 +149,18 @@ impl Mounted {
         if let Some(entries_ns) = inodes.entries_ns(number) {
             attributes.note_write(entries_ns);
         }
-        Node { number, attributes, size }
+        attributes.changed_ns = attributes.changed_ns.max(inodes.renamed_ns(number).unwrap_or(i128::MIN));
+        inodes.note_group(number, (attributes.permissions & SETGID != 0).then_some(attributes.gid));
+        Node { number, attributes, size, is_deleted: inodes.path(number).is_none() }
+    }
+
+    /// The attributes of a new entry of a directory.
+    fn inherited(&self, parent: u64, mut attributes: FileAttributes) -> FileAttributes {
+        if let Some(group) = self.inodes.lock().group(parent) {
+            attributes.gid = group;
+            attributes.permissions |= if attributes.kind == FileKind::Directory { SETGID } else { 0 };
+        }
+        attributes
     }
 
     /// An entry of a directory was made, removed or renamed. Only this mount knows the new time of the directory: to
@@ -200,6 +220,7 @@ impl Mounted {
             let path = self.path(number)?;
             let mut found = self.tree.find(&path).await?;
             if !new.is_empty() {
+                found.attributes = self.node(number, found.attributes, found.size).attributes;
                 new.apply(&mut found.attributes, now_ns);
                 self.tree.set_attributes(&path, &found.attributes).await?;
                 let mut inodes = self.inodes.lock();
@@ -261,7 +282,9 @@ impl Mounted {
     pub async fn open(&self, number: u64) -> Result<u64, FileError> {
         let mut shared = self.add_handle(number, None);
         if shared.is_none() {
-            let content = Arc::new(self.stored_content(&self.path(number)?).await?);
+            // Without a path it was replaced or deleted meanwhile: the kernel looks its name up again.
+            let (path, _opening) = self.renames.opening(|| self.path(number).or(Err(FileError::Changed))).await?;
+            let content = Arc::new(self.stored_content(&path).await?);
             shared = self.add_handle(number, Some(content));
         }
         let refreshed = match shared {
@@ -315,9 +338,10 @@ impl Mounted {
         owner: Owner,
         (is_new, is_cut): (bool, bool),
     ) -> Result<(Node, u64), FileError> {
-        let path = self.path_in(parent, name)?;
         Self::check_new(name)?;
+        let (path, opening) = self.renames.opening(|| self.path_in(parent, name)).await?;
         let attributes = FileAttributes::new(FileKind::File, permissions, owner, self.tree.client().now_ns());
+        let attributes = self.inherited(parent, attributes);
         // It is there at once, so that others see it, and only one of several mounts creates it.
         match self.tree.make_file(&path, &attributes, Bytes::new()).await {
             Ok(etag) => {
@@ -326,8 +350,10 @@ impl Mounted {
                 let node = self.known(&path, Found { attributes, size: 0, etag });
                 self.inodes.lock().note_change(node.number);
                 self.note_entries(parent);
+                let older = self.add_handle(node.number, Some(Arc::new(content)));
+                drop(opening);
                 // Another mount may have deleted a file with this name that is still open here.
-                if let Some(older) = self.add_handle(node.number, Some(Arc::new(content)))
+                if let Some(older) = older
                     && let Err(error) = self.refresh(node.number, &older).await
                 {
                     self.remove_handle(node.number);
@@ -336,6 +362,7 @@ impl Mounted {
                 Ok((node, self.next_handle.fetch_add(1, Ordering::Relaxed)))
             }
             Err(FileError::Exists) if !is_new => {
+                drop(opening);
                 let number = self.look_up(parent, name).await?.number;
                 let handle = match self.open(number).await {
                     Err(FileError::Changed) => self.open(number).await?, // the response has the new size
@@ -359,6 +386,7 @@ impl Mounted {
     ) -> Result<Node, FileError> {
         let (path, size) = (self.path_in(parent, name)?, content.len() as u64);
         Self::check_new(name)?;
+        let attributes = self.inherited(parent, attributes);
         let etag = self.tree.make_file(&path, &attributes, content).await?;
         let node = self.known(&path, Found { attributes, size, etag });
         self.inodes.lock().note_change(node.number);
@@ -376,6 +404,7 @@ impl Mounted {
         let path = self.path_in(parent, name)?;
         let attributes = FileAttributes::new(FileKind::Directory, permissions, owner, self.tree.client().now_ns());
         Self::check_new(name)?;
+        let attributes = self.inherited(parent, attributes);
         self.tree.make_directory(&path, &attributes).await?;
         self.note_entries(parent);
         Ok(self.known(&path, Found { attributes, size: 0, etag: String::new() }))
@@ -413,7 +442,8 @@ impl Mounted {
         self.locks.test(&self.key(number)?, owner, range, kind).await
     }
 
-    /// Takes a lock, or releases it without a `kind`. `owner`: the one of the lock, and its process.
+    /// Takes a lock, or releases it without a `kind`. `owner`: the one of the lock, and its process. As on NFS, the next
+    /// holder sees what the previous one has written, in every mount.
     pub async fn set_lock(
         &self,
         number: u64,
@@ -422,9 +452,14 @@ impl Mounted {
         kind: Option<LockKind>,
     ) -> Result<(), FileError> {
         let key = self.key(number)?;
-        match kind {
-            None => self.locks.unlock(&key, owner.0, range).await,
-            Some(kind) => self.locks.lock(&key, owner, range, kind).await,
+        let committed = self.commit(number).await;
+        let Some(kind) = kind else { return self.locks.unlock(&key, owner.0, range).await.and(committed) };
+        committed?;
+        self.locks.lock(&key, owner, range, kind).await?;
+        let Some(content) = self.opened(number) else { return Ok(()) };
+        match self.refresh(number, &content).await {
+            Err(FileError::NotFound) => Ok(()), // another mount has deleted it
+            refreshed => refreshed,
         }
     }
 
@@ -528,11 +563,11 @@ impl Mounted {
             return Ok(());
         }
         Self::check_new(to.1)?;
-        let below = format!("{old}/");
+        let _renaming = self.renames.begin([&old, &new]).await;
         let concerned: Vec<(u64, String, Arc<FileContent>)> = {
             let (inodes, open) = (self.inodes.lock(), self.open.lock());
             let files = open.iter().filter_map(|(number, file)| Some((*number, inodes.path(*number)?, file)));
-            let files = files.filter(|(_, path, _)| *path == old || path.starts_with(&below) || *path == new);
+            let files = files.filter(|(_, path, _)| is_within(path, &old) || *path == new);
             files.map(|(number, path, file)| (number, path, Arc::clone(&file.content))).collect()
         };
         // In the order of their numbers, so that two renames do not wait for each other.
@@ -542,18 +577,32 @@ impl Mounted {
         }
         let replaced = held.iter().find(|(_, path, _)| **path == new && !is_new);
         let mut kept = None;
+        let (client, bucket) = (self.tree.client(), self.tree.bucket());
+        let is_large = concerned.iter().any(|(_, path, content)| *path == new && content.size() > COPIED_SIZE_MAX);
         if let Some((_, _, file)) = replaced {
             // A copy, because the name must lead to one of the two files at any time.
             let key = deleted_key();
-            match self.tree.client().copy(self.tree.bucket(), file.key(), &key).await {
+            let saved = match is_large {
+                true => client.rename(bucket, file.key(), &key, false).await,
+                false => client.copy(bucket, file.key(), &key).await,
+            };
+            match saved {
                 Ok(()) => kept = Some(key),
                 Err(FileError::NotFound) => {}
                 Err(error) => return Err(error),
             }
         }
         if let Err(error) = self.tree.rename(&old, &new, is_new).await {
-            if let Some(key) = kept {
-                self.tree.client().delete(self.tree.bucket(), &key).await?;
+            match kept {
+                Some(key) if is_large => client.rename(bucket, &key, &self.tree.key(&new)?, true).await?,
+                Some(key) => client.delete(bucket, &key).await?,
+                None => {}
+            }
+            // A part of a directory may have been renamed.
+            for (_, path, file) in held.iter_mut().filter(|(_, path, _)| **path != new) {
+                if client.head(bucket, file.key()).await == Err(FileError::NotFound) {
+                    self.moved(file, self.tree.key(&format!("{new}{}", &path[old.len()..]))?).await;
+                }
             }
             return Err(error);
         }
@@ -567,6 +616,7 @@ impl Mounted {
             }
         }
         self.inodes.lock().rename(&old, &new);
+        self.inodes.lock().note_rename(&new, client.now_ns());
         self.note_entries(from.0);
         self.note_entries(to.0);
         Ok(())
@@ -609,6 +659,11 @@ impl Mounted {
         let is_changed = number.is_some_and(|number| self.inodes.lock().has_changed(number, listing.changes));
         let found = if is_changed { self.tree.find(&path).await.ok()? } else { entry.found.clone() };
         Some(self.known(&path, found))
+    }
+
+    /// The number of an entry, if the kernel knows it.
+    pub fn number_in(&self, listing: &Listing, name: &str) -> Option<u64> {
+        self.inodes.lock().number(&path_below(&listing.path, name))
     }
 
     pub fn release_directory(&self, handle: u64) {

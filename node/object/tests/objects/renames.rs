@@ -11,10 +11,10 @@ async fn rename(
     from: &str,
     to: &str,
     condition: Condition,
-) -> Result<Option<RenameOutcome>, ObjectError> {
+) -> Result<RenameOutcome, ObjectError> {
     let request =
         RenameRequest { bucket: bucket.clone(), from: key(from), to: key(to), condition, source: Default::default() };
-    stack.objects.rename_in_place(request).await
+    stack.objects.rename(request).await
 }
 
 fn needles(stack: &Stack) -> u64 {
@@ -32,7 +32,7 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
         let (from, to, data) = (format!("from-{number}"), format!("to-{number}"), vec![number; 100_000]);
         let put = stack.put(&bucket, &from, &data).await.unwrap();
         let before = needles(&stack);
-        let renamed = rename(&stack, &bucket, &from, &to, Condition::Absent).await.unwrap().unwrap();
+        let renamed = rename(&stack, &bucket, &from, &to, Condition::Absent).await.unwrap();
         assert_eq!((renamed.etag, needles(&stack)), (put.etag, before));
         assert_eq!(stack.get(&bucket, &to).await.unwrap(), data);
         assert!(matches!(stack.get(&bucket, &from).await, Err(ObjectError::NoSuchKey { .. })));
@@ -41,7 +41,7 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
     let refused = rename(&stack, &bucket, "other", "to-0", Condition::Absent).await;
     assert!(matches!(refused, Err(ObjectError::PreconditionFailed(_))), "{refused:?}");
     let again = rename(&stack, &bucket, "other", "to-0", Condition::None).await;
-    assert!(again.unwrap().is_some(), "it is not lent any more");
+    assert!(!again.unwrap().is_copied, "it is not lent any more");
     assert_eq!(stack.get(&bucket, "to-0").await.unwrap(), b"other");
     stack.stop().await;
 }
@@ -55,8 +55,8 @@ async fn of_concurrent_renames_one_succeeds() {
         stack.put(&bucket, "a", b"bytes").await.unwrap();
         let renames = ["b", "c", "d"].map(|to| rename(&stack, &bucket, "a", to, Condition::None));
         let outcomes = futures::future::join_all(renames).await;
-        assert_eq!(outcomes.iter().filter(|outcome| matches!(outcome, Ok(Some(_)))).count(), 1, "{outcomes:?}");
-        let is_gone = |outcome: &Result<_, _>| matches!(outcome, Ok(Some(_)) | Err(ObjectError::NoSuchKey { .. }));
+        assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 1, "{outcomes:?}");
+        let is_gone = |outcome: &Result<_, _>| matches!(outcome, Ok(_) | Err(ObjectError::NoSuchKey { .. }));
         assert!(outcomes.iter().all(is_gone), "{outcomes:?}");
     }
     stack.stop().await;

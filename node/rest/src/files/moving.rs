@@ -58,8 +58,8 @@ async fn transfer_file(objects: &Objects, from: &FileName, to: FileName, is_move
     if is_move && from.bucket == to.bucket {
         let (bucket, condition) = (from.bucket.clone(), Condition::None);
         let (from, source) = (from.key.clone(), Preconditions::default());
-        let is_gone = objects.rename(RenameRequest { bucket, from, to: to.key, condition, source }).await?;
-        return if is_gone { Ok(()) } else { Err(changed()) };
+        let renamed = objects.rename(RenameRequest { bucket, from, to: to.key, condition, source }).await?;
+        return if renamed.is_written { Err(changed()) } else { Ok(()) };
     }
     let source = CopySource {
         bucket: from.bucket.clone(),

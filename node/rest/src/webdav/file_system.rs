@@ -35,6 +35,8 @@ pub(super) struct DavFiles {
     client: Client,
     buffer: WriteBuffer,
     cache: ReadCache,
+    /// The destination of a MOVE or a COPY, if the library must not delete it first.
+    kept: Option<(DavPath, FileKind)>,
 }
 
 /// Where a path leads.
@@ -65,7 +67,33 @@ fn error_of(error: FileError) -> FsError {
 
 impl DavFiles {
     pub fn new(client: Client, buffer: WriteBuffer, cache: ReadCache) -> Self {
-        Self { client, buffer, cache }
+        Self { client, buffer, cache, kept: None }
+    }
+
+    /// Prepares a MOVE or a COPY. The library deletes the destination first. But a file is replaced in one step, and a
+    /// directory whose MOVE was interrupted has the only copies of the files that were moved.
+    ///
+    /// # Errors
+    /// `IsRemote` for another bucket: the client copies the files itself.
+    pub async fn prepare_transfer(&mut self, from: &DavPath, to: DavPath) -> FsResult<()> {
+        let (Ok((tree, old)), Ok((target, new))) = (self.file(from), self.file(&to)) else { return Ok(()) };
+        if tree.bucket() != target.bucket() {
+            return Err(FsError::IsRemote);
+        }
+        let kind = match tree.find(&old).await {
+            Ok(found) => found.attributes.kind,
+            Err(FileError::NotFound) => return Ok(()), // the library reports it
+            Err(error) => return Err(error_of(error)),
+        };
+        if kind != FileKind::Directory || tree.has_begun(&old, &new).await.map_err(error_of)? {
+            self.kept = Some((to, kind));
+        }
+        Ok(())
+    }
+
+    /// The kind of the source, if this path is the destination that is kept.
+    fn kept(&self, path: &DavPath) -> Option<FileKind> {
+        self.kept.as_ref().filter(|(kept, _)| kept.as_rel_ospath() == path.as_rel_ospath()).map(|(_, kind)| *kind)
     }
 
     fn place(&self, path: &DavPath) -> FsResult<Place> {
@@ -121,6 +149,7 @@ impl DavFiles {
             buffer: self.buffer.clone(),
             cache: self.cache.clone(),
             on_pressure: Arc::new(|| {}),
+            follows_writers: false, // a response has the bytes of one version
         };
         let content = match found {
             Some(Found { attributes, size, etag }) => FileContent::open(config, key, etag, size, attributes),
@@ -312,6 +341,9 @@ impl DavFileSystem for DavFiles {
 
     fn metadata<'a>(&'a self, path: &'a DavPath) -> FsFuture<'a, Box<dyn DavMetaData>> {
         async move {
+            if self.kept(path) == Some(FileKind::Directory) {
+                return Err(FsError::NotFound);
+            }
             let found = match self.place(path)? {
                 Place::Root => directory(),
                 Place::In { tree, path } if path.is_empty() => {
@@ -346,8 +378,10 @@ impl DavFileSystem for DavFiles {
 
     fn remove_file<'a>(&'a self, path: &'a DavPath) -> FsFuture<'a, ()> {
         async move {
-            let (tree, path) = self.file(path)?;
-            tree.remove_file(&path).await.map_err(error_of)?;
+            let (is_kept, (tree, path)) = (self.kept(path).is_some(), self.file(path)?);
+            if !is_kept {
+                tree.remove_file(&path).await.map_err(error_of)?;
+            }
             self.properties(&tree).remove(&path).await.map_err(error_of)
         }
         .boxed()
@@ -357,7 +391,7 @@ impl DavFileSystem for DavFiles {
         async move {
             let ((tree, from), (target, to)) = (self.file(from)?, self.file(to)?);
             if tree.bucket() != target.bucket() {
-                return Err(FsError::IsRemote); // the client copies and deletes
+                return Err(FsError::IsRemote);
             }
             self.check_parent(&tree, &to).await?;
             tree.rename(&from, &to, false).await.map_err(error_of)?;

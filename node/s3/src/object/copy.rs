@@ -45,8 +45,7 @@ impl Gateway {
         // A bucket with a default encryption applies it to a copy of an object onto itself (S3).
         let row = context_of(&extensions).and_then(|context| context.bucket());
         let encrypts = row.is_some_and(|row| row.settings.documents.contains_key(&DocumentKind::Encryption));
-        let changes =
-            input.storage_class.is_some() || headers.contains_key(REDIRECT) || is_requested(&headers) || encrypts;
+        let changes = input.storage_class.is_some() || headers.contains_key(REDIRECT) || is_requested(&headers);
         let attributes = AttributeHeaders::of(&headers, input.metadata)?;
         let copy = CopyRequest {
             source,
@@ -60,11 +59,10 @@ impl Gateway {
             digest: input.checksum_algorithm.map(|name| named(name.as_str())).transpose()?.map(computed),
         };
         let without_copy = WithoutCopy::of(&copy, &headers);
-        if let Some(request) = without_copy
-            && let Some(response) = self.without_copy(request, &extensions).await?
-        {
-            return Ok(response);
+        if let Some(request) = without_copy {
+            return self.without_copy(request, &extensions).await;
         }
+        let copy = CopyRequest { changes: changes || encrypts, ..copy };
         set_working(&extensions);
         let copied = self.objects.copy_with_keys(copy, source_key, encryption).await;
         let (outcome, source) = copied.map_err(source_failure(&extensions))?;

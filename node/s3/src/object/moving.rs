@@ -1,7 +1,7 @@
 //! RenameObject, and copies that need not move bytes: a rename, and new metadata for the same object (docs/adr/0208).
 //!
 //! Clients request such copies with a header, because S3's CopyObject makes a copy and a new version. A client that
-//! sends the header to another store, or for an object that can't be moved, gets a copy.
+//! sends the header to another store gets a copy.
 //!
 //! Invariants: the request was authorised as a copy, and a rename also as a delete of its source.
 
@@ -19,7 +19,7 @@ use s3s::{Body, S3Response, S3Result};
 use crate::auth::gateway::{Gateway, failed};
 use crate::auth::guard::{Authorized, MOVE_HEADER};
 use crate::protocol::conditions::{ReadConditions, date_of, etag_of, write_condition};
-use crate::protocol::context::RequestContext;
+use crate::protocol::context::{RequestContext, set_working};
 use crate::protocol::errors::{header_not_implemented, invalid_request};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::subresources::refuse_subresources;
@@ -102,21 +102,25 @@ impl Gateway {
         Ok(Response::new(Body::empty()))
     }
 
-    /// `None` if the store has to copy the object.
     pub(crate) async fn without_copy(
         &self,
         request: WithoutCopy,
         extensions: &Extensions,
-    ) -> S3Result<Option<S3Response<dto::CopyObjectOutput>>> {
+    ) -> S3Result<S3Response<dto::CopyObjectOutput>> {
         match request {
-            WithoutCopy::Metadata(change) => self.change_metadata(change, extensions).await.map(Some),
+            WithoutCopy::Metadata(change) => self.change_metadata(change, extensions).await,
             WithoutCopy::Rename(rename) => {
-                let renamed = self.objects.rename_in_place(rename).await.map_err(failed(extensions))?;
-                Ok(renamed.map(|renamed| {
-                    let mut response = result(&renamed.etag, renamed.stamp.timestamp.unix_ms());
-                    response.headers.insert(MOVED_HEADER, HeaderValue::from_static("true"));
-                    response
-                }))
+                set_working(extensions);
+                let renamed = self.objects.rename(rename).await.map_err(failed(extensions))?;
+                let result = Document::new("CopyObjectResult", |xml| {
+                    xml.text("ETag", &format!("\"{}\"", renamed.etag));
+                    xml.time("LastModified", renamed.stamp.timestamp.unix_ms());
+                    // In the body too, because the response to a long copy begins before its result is known.
+                    xml.text("Moved", "true");
+                });
+                let mut response = result.with(dto::CopyObjectOutput::default());
+                response.headers.insert(MOVED_HEADER, HeaderValue::from_static("true"));
+                Ok(response)
             }
         }
     }
@@ -136,22 +140,26 @@ impl Gateway {
         };
         self.objects.change(change).await.map_err(failed(extensions))?;
         let info = self.objects.head(read).await.map_err(failed(extensions))?.info;
-        Ok(result(&info.etag, info.last_modified_unix_ms))
+        let result = Document::new("CopyObjectResult", |xml| {
+            xml.text("ETag", &format!("\"{}\"", info.etag));
+            xml.time("LastModified", info.last_modified_unix_ms);
+        });
+        Ok(result.with(dto::CopyObjectOutput::default()))
     }
 }
 
 /// A header that sets an attribute. A rename would ignore it, although a policy may have allowed the request for it.
 fn attribute_header(headers: &HeaderMap) -> Option<&HeaderName> {
-    const NAMES: [&str; 7] =
-        ["acl", "grant-", "object-lock-", "server-side-encryption", "storage-class", "tagging", "website-redirect"];
+    const NAMES: [&str; 8] = [
+        "acl",
+        "copy-source-server-side-encryption",
+        "grant-",
+        "object-lock-",
+        "server-side-encryption",
+        "storage-class",
+        "tagging",
+        "website-redirect",
+    ];
     let sets = |name: &str| NAMES.iter().any(|start| name.starts_with(start));
     headers.keys().find(|name| name.as_str().strip_prefix("x-amz-").is_some_and(sets))
-}
-
-fn result(etag: &str, modified_ms: u64) -> S3Response<dto::CopyObjectOutput> {
-    let result = Document::new("CopyObjectResult", |xml| {
-        xml.text("ETag", &format!("\"{etag}\""));
-        xml.time("LastModified", modified_ms);
-    });
-    result.with(dto::CopyObjectOutput::default())
 }

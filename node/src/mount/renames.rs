@@ -1,0 +1,86 @@
+//! Keeps files from being opened while they are renamed: they would keep their old keys.
+
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
+
+/// The paths that are being renamed or replaced.
+#[derive(Default)]
+pub struct Renames {
+    paths: watch::Sender<Vec<String>>,
+    /// Read while a file is being opened.
+    opening: RwLock<()>,
+}
+
+/// Nothing at or below its paths is opened while this exists.
+pub struct Renaming<'r> {
+    renames: &'r Renames,
+    paths: [&'r str; 2],
+}
+
+/// Whether `path` is `directory`, or below it.
+pub fn is_within(path: &str, directory: &str) -> bool {
+    path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+impl Renames {
+    /// Waits for the files that are being opened.
+    pub async fn begin<'r>(&'r self, paths: [&'r str; 2]) -> Renaming<'r> {
+        self.paths.send_modify(|known| known.extend(paths.map(str::to_owned)));
+        let renaming = Renaming { renames: self, paths };
+        drop(self.opening.write().await);
+        renaming
+    }
+
+    /// Waits until a path is not being renamed; `path` returns the present one. No rename begins before the guard is
+    /// dropped.
+    pub async fn opening<E>(
+        &self,
+        path: impl Fn() -> Result<String, E>,
+    ) -> Result<(String, RwLockReadGuard<'_, ()>), E> {
+        let mut paths = self.paths.subscribe();
+        loop {
+            let guard = self.opening.read().await;
+            // A rename changes the path before it ends, so the list is read first.
+            let renamed = paths.borrow_and_update().clone();
+            let path = path()?;
+            if !renamed.iter().any(|renamed| is_within(&path, renamed)) {
+                return Ok((path, guard));
+            }
+            drop(guard);
+            paths.changed().await.expect("this has the sender");
+        }
+    }
+}
+
+impl Drop for Renaming<'_> {
+    fn drop(&mut self) {
+        self.renames.paths.send_modify(|known| {
+            for path in self.paths {
+                if let Some(place) = known.iter().position(|known| known == path) {
+                    known.swap_remove(place);
+                }
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_files_below_a_renamed_path_wait() {
+        let renames = Renames::default();
+        let opening = |path: &'static str| renames.opening(move || Ok::<_, ()>(path.to_owned())).boxed();
+        let opened = opening("a/b").await;
+        let mut beginning = renames.begin(["a", "c"]).boxed();
+        assert!((&mut beginning).now_or_never().is_none(), "a file is being opened");
+        drop(opened);
+        let renaming = beginning.await;
+        let mut waiting = opening("a/b");
+        assert!((&mut waiting).now_or_never().is_none() && opening("ab").now_or_never().is_some());
+        drop(renaming);
+        assert!(waiting.await.is_ok());
+    }
+}
