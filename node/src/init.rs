@@ -66,7 +66,7 @@ pub struct ClusterPlan {
     pub tls: bool,
 }
 
-/// `ready.json`: where a cluster's endpoints are. Field names are an interface.
+/// `ready.json`: where a cluster's endpoints are. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ReadyFile {
     pub datacenters: Vec<ReadyDatacenter>,

@@ -35,8 +35,8 @@ const BACKOFF_MS_MAX: u64 = 2_000;
 /// How often a held stream is retried: it needs an operator or a full sync.
 const HELD_RETRY_MS: u64 = 5_000;
 
-/// The most batches that are proposed and not yet applied. At a round trip of 100 ms and a commit of 20 ms more would
-/// only wait.
+/// The most batches that are proposed and not yet applied. With a 100 ms round trip and a 20 ms commit, a higher limit
+/// would only add waiting batches.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 6;
 /// Nothing more is pulled while this many bytes of entries are proposed and not yet applied.
 pub const BYTES_IN_FLIGHT_MAX: usize = 2 * LOG_BATCH_SIZE_MAX;
@@ -145,7 +145,7 @@ pub struct Stream {
     next_number: u64,
     /// The number of the first proposal since the last start: results of older ones belong to an earlier term.
     first_number: u64,
-    /// The furthest position ever received: a response that ends before it may only be late.
+    /// The furthest position ever received. A batch that starts at or before it is a late response, not a gap.
     furthest: OriginCursor,
 }
 
@@ -282,7 +282,7 @@ impl Stream {
         match check_batch(&pipeline.received, &batch) {
             Ok(checked) if checked.cursor == pipeline.received => {
                 if pipeline.in_flight.is_empty() {
-                    self.trouble = None; // the batches applied before still have to confirm it
+                    self.trouble = None; // with batches in flight, the failure stays until one is applied
                 }
                 self.pull_ahead(effects);
             }
@@ -324,7 +324,7 @@ impl Stream {
             // proposal.
             return self.back_off(
                 now_ms,
-                "the batch was ignored, the cursor stands before its end".to_owned(),
+                "the batch was ignored, the cursor has not reached its end".to_owned(),
                 effects,
             );
         }
@@ -386,7 +386,7 @@ impl Stream {
     }
 
     /// Falls back to the committed cursor. Proposals in flight are dropped from the state: they end by themselves, and
-    /// `apply` ignores them unless they follow.
+    /// `apply` ignores them unless they start at the applied cursor.
     fn wait(&mut self, now_ms: u64, after_ms: u64, effects: &mut Vec<Effect>) -> u64 {
         let until_ms = now_ms.saturating_add(after_ms);
         let cursor = *self.cursor().expect("only a started stream waits");

@@ -51,7 +51,7 @@ fn check() -> Result<(), Lacking> {
     run("unshare", &["--net", "sh", "-c", &tried]).map(drop)
 }
 
-/// The command that must run the node that `Parting` partitions.
+/// The command prefix for starting the node that `Parting` will isolate.
 pub fn parting_wrapper() -> Vec<String> {
     ["setpriv", "--regid", GROUP, "--clear-groups"].map(str::to_owned).into()
 }

@@ -49,7 +49,7 @@ async fn the_console_reaches_s3_with_the_same_checks() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_past_of_every_link_and_the_volumes_are_summarised() -> Result<()> {
+async fn link_history_and_volume_summary_are_reported() -> Result<()> {
     let (cluster, rest) = start(2).await?;
     let rest = rest.signed(cluster.keys());
     let has_past = async || {

@@ -183,9 +183,10 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
     wait_until("the reason why reclaim waits", HEALED, waits).await?;
     linked.heal();
     let gone = async || there.get(&blob).await.is_ok_and(|response| response.status == StatusCode::NOT_FOUND);
-    wait_until("the deleted blob to be gone everywhere", HEALED, gone).await?;
+    wait_until("the deleted blob to be gone everywhere", RETURNED, gone).await?;
 
-    linked.cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
+    let has_caught_up = async || linked.cluster.wait_replicated("dc-a,dc-b,dc-c", &[]).is_ok();
+    wait_until("dc-c to catch up", RETURNED, has_caught_up).await?;
     let peaks: Vec<u64> = ALL.iter().map(|datacenter| data_size(&linked.cluster, datacenter)).collect();
     delete_all(&s3, &written[written.len() / 2..]).await?;
     // A restart in the middle changes nothing.
@@ -342,18 +343,25 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
         let s3 = cluster.s3(ALL[worker as usize % ALL.len()]);
         workers.spawn(churn(s3, worker, random.split(), Arc::clone(&stop)));
     }
-    // Reclaim begins when no read can need the first overwritten bytes any more.
-    let mut reclaimed = 0.0;
-    let has_begun = async || {
-        reclaimed = metric(&cluster, "dc-a", "meridian_reclaimed_total").await.unwrap_or_default();
-        reclaimed > 0.0
-    };
-    wait_until("reclaim to begin", RETURNED, has_begun).await?;
-    for _ in 0..kills {
-        tokio::time::sleep(Duration::from_millis(200 + random.below(1_500))).await;
-        let killed = ALL[random.below(ALL.len() as u64) as usize];
-        cluster.kill(killed)?;
-        cluster.spawn(killed)?;
+    // A node reclaims only a minute after its start. So one is killed last, and the others follow its deletes.
+    let rounds = if is_full() { 4 } else { 1 };
+    let reclaimed =
+        async |cluster: &Cluster, node| metric(cluster, node, "meridian_reclaimed_total").await.unwrap_or(0.0);
+    for last in ALL.into_iter().cycle().take(rounds) {
+        for node in ALL {
+            wait_until("reclaim to begin", RETURNED, async || reclaimed(&cluster, node).await > 0.0).await?;
+        }
+        let (before, others) = (reclaimed(&cluster, last).await, ALL.iter().filter(|node| **node != last));
+        let others: Vec<&str> = others.copied().collect();
+        for left in (0..kills / rounds).rev() {
+            tokio::time::sleep(Duration::from_millis(200 + random.below(1_500))).await;
+            if left == 0 {
+                wait_until("reclaim to go on", RETURNED, async || reclaimed(&cluster, last).await > before).await?;
+            }
+            let killed = if left == 0 { last } else { others[random.below(others.len() as u64) as usize] };
+            cluster.kill(killed)?;
+            cluster.spawn(killed)?;
+        }
     }
     cluster.wait_ready().await?;
     stop.store(true, Ordering::Relaxed);

@@ -97,7 +97,7 @@ fn file_and_module_names_are_descriptive() {
         })
         .map(|path| shown(path))
         .collect();
-    demand_none("files named after nothing", &vague);
+    demand_none("files with vague names", &vague);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn the_path_of_a_write_names_functions_that_exist() {
     let text = fs::read_to_string(root().join("docs/architecture.md")).unwrap();
     let section = text.split("\n## ").find(|section| section.starts_with("The path of one write")).unwrap();
     let (mut source, mut count, mut missing) = (None, 0, Vec::new());
-    // Behind the name of a file come those of its functions, until the sentence ends.
+    // A file name is followed by the names of its functions, up to the end of the clause.
     for (place, part) in section.split('`').enumerate() {
         match place % 2 == 1 {
             true if part.ends_with(".rs") => source = Some((part, fs::read_to_string(root().join(part)).unwrap())),
@@ -313,7 +313,8 @@ fn modules_of_the_s3_gateway_use_only_lower_ones() {
     demand_none("imports that run upwards", &problems);
 }
 
-/// Planted bugs are selected by type (docs/adr/0015): all shipped code uses `Sound`, and the only other plant is in
+/// Planted bugs are selected by type (docs/adr/0015): all shipped code uses `Sound`, and the only other `Plant` type is
+/// in
 /// `chaos`, which no shipped crate depends on. So no build flag, feature or configuration can enable one in the binary.
 #[test]
 fn no_planted_bug_can_be_enabled_in_the_binary() {

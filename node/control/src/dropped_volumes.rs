@@ -7,8 +7,8 @@
 //! Invariants:
 //! - A volume is dropped only when every replica has reported that it is empty. Deletes are a set that only grows, so
 //!   an empty replica stays empty.
-//! - A record says that a volume was dropped, so its id stays known: reads and deletes that come late find no needle.
-//! - Files are deleted by committed rows (`rows-delete-files`).
+//! - A dropped volume keeps its record, so its id stays known. Late reads and deletes find no needle.
+//! - A node deletes a file only after a committed row says so (`rows-delete-files`).
 
 use meridian_index::kv::Overlay;
 use meridian_types::{DatacenterId, NodeId, VolumeId};
@@ -39,7 +39,7 @@ pub(crate) fn report_empty(
         let Ok(volume) = read_volume(view, id) else { continue };
         let is_replica = volume.replicas().any(|replica| replica == node);
         if volume.state != VolumeState::Sealed || !is_replica || Row::read(view, &copy_key(id))?.is_some() {
-            continue; // a copy that is being made ends first
+            continue; // a volume is not dropped while it is being copied
         }
         let mut nodes = match Row::read(view, &empty_volume_key(id))? {
             Some(Row::EmptyVolume(known)) => known.nodes,
@@ -166,7 +166,7 @@ mod tests {
         group.apply(report(1));
         group.seal(volume);
         group.apply(report(2)); // what node 1 said of the open volume does not count
-        group.apply(report(3)); // and it has no replica
+        group.apply(report(3)); // node 3 has no replica
         assert_eq!((group.state(volume), group.deleting(volume)), (VolumeState::Sealed, vec![]));
         group.apply(report(2));
         assert_eq!(group.registry().empty_volumes[&volume], [NodeId(2)]);
@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(group.deleting(volume), [NodeId(1), NodeId(2)]);
         assert!(group.registry().empty_volumes.is_empty());
         group.apply(Command::FilesDropped { node: NodeId(1), volumes: vec![volume] });
-        group.apply(report(1)); // given again: the file is gone for good
+        group.apply(report(1)); // a repeated report does not schedule the deletion again
         assert_eq!(group.deleting(volume), [NodeId(2)]);
     }
 

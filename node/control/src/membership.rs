@@ -50,7 +50,7 @@ impl Control {
     /// Keeps a map that another datacenter has sent, if it is newer than the one that is known.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn learn_map(&self, map: DatacenterMap) -> Result<(), ControlError> {
         let registry = self.inner.registry();
         let known = registry.maps.get(&map.datacenter).map_or(0, |known| known.version);
@@ -102,7 +102,7 @@ impl Control {
     /// Lets a node leave, once its data has moved, or stay.
     ///
     /// # Errors
-    /// `NoSuchNode`, and as any command; it may be repeated after any.
+    /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
     pub async fn leave(&self, node: NodeId, leaves: bool) -> Result<(), ControlError> {
         self.inner.check_map()?;
         let state = if leaves { NodeState::Leaving } else { NodeState::Member };
@@ -208,7 +208,7 @@ impl Control {
     /// that were planned.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn remove_done(&self) -> Result<(), ControlError> {
         let registry = self.inner.registry();
         let Some(map) = registry.maps.get(&self.inner.config.datacenter) else { return Ok(()) };

@@ -60,7 +60,7 @@ impl Control {
     /// control group, from time to time. Returns how many volumes were changed.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn renew_mirror_sets(&self) -> Result<usize, ControlError> {
         if self.feature_level() < REPAIR_LEVEL {
             return Ok(0);

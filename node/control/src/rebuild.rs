@@ -166,7 +166,7 @@ impl Control {
     /// from there. To be called with everything that all other datacenters have, before `advance_rebuild`.
     ///
     /// # Errors
-    /// `Placement` when too few nodes run for a code; and as any command: it may be repeated after any.
+    /// `Placement` when too few nodes run for a code; and as any command: the call is safe to retry after any error.
     pub async fn adopt_volumes(&self, kept: &[KeptVolume]) -> Result<(), ControlError> {
         let place = &self.inner.writable.place;
         let members = place.datacenters().all.clone();
@@ -183,7 +183,7 @@ impl Control {
     /// The rebuild has come as far as `to`; a lower stage changes nothing.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn advance_rebuild(&self, to: RebuildStage) -> Result<(), ControlError> {
         let Some(RebuildRecord { incarnation, .. }) = self.rebuild() else { return Ok(()) };
         match self.inner.proposing.propose(Command::AdvanceRebuild { incarnation, to }).await? {

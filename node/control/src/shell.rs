@@ -275,7 +275,7 @@ impl Control {
     /// driver's business.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn close_registry(&self, t: Timestamp) -> Result<Timestamp, ControlError> {
         let closed = self.registry_closed();
         if closed >= t {
@@ -304,7 +304,7 @@ impl Control {
     /// registry.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn report_watermarks(&self, mut reports: Vec<NodeReport>) -> Result<(), ControlError> {
         for held in reports.iter_mut().filter_map(|report| report.held.as_mut()) {
             held.truncate(held.floor_char_boundary(HELD_REASON_LENGTH_MAX));
@@ -347,7 +347,7 @@ impl Control {
     /// here. Who was given one before keeps it.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn assign_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let registry = self.inner.proposing.cache.get();
         let missing = volumes.iter().copied().filter(|volume| !registry.mirrors.contains_key(volume));
@@ -383,7 +383,7 @@ impl Control {
     /// Commits that this node has these mirrors of sealed volumes whole.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn complete_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let node = self.inner.config.node;
         if self.feature_level() < REPAIR_LEVEL && !volumes.is_empty() {
@@ -410,7 +410,7 @@ impl Control {
     /// Commits that the mirrors of these volumes are deleted on this node: their datacenters have dropped them.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn drop_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let node = self.inner.config.node;
         for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
@@ -433,7 +433,7 @@ impl Control {
     /// Begins no copy while it is paused, and returns no space. Duties for new bytes move all the same.
     ///
     /// # Errors
-    /// As any command; it may be repeated after any.
+    /// As any command; the call is safe to retry after any error.
     pub async fn pause_repair(&self, paused: bool) -> Result<(), ControlError> {
         self.inner.check_level(None)?;
         self.inner.commit_repair(Command::SetRepair(RepairSettings { paused })).await
@@ -443,7 +443,7 @@ impl Control {
     /// copies.
     ///
     /// # Errors
-    /// `NoSuchNode`, and as any command; it may be repeated after any.
+    /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
     pub async fn lose_node(&self, node: NodeId) -> Result<(), ControlError> {
         self.inner.check_level(Some(node))?;
         match self.inner.proposing.propose(Command::LoseNode { node }).await? {
@@ -456,7 +456,7 @@ impl Control {
     /// Whether a node takes further volumes and mirrors. What it holds is moved.
     ///
     /// # Errors
-    /// `NoSuchNode`, and as any command; it may be repeated after any.
+    /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
     pub async fn drain(&self, node: NodeId, draining: bool) -> Result<NodeRecord, ControlError> {
         match self.inner.proposing.propose(Command::DrainNode { node, draining }).await? {
             Response::Node(record) => Ok(record),
@@ -764,8 +764,8 @@ async fn maintain(inner: Weak<Inner>, wake: Arc<Notify>, mut stop: watch::Receiv
     }
 }
 
-/// Notifies the followers of the registry when it has changed, and only then. Steps of repair and of the cluster map are
-/// taken at once.
+/// Notifies the followers of the registry when it has changed, and only then. Steps of repair and of the cluster map
+/// are taken at once.
 async fn follow(inner: Weak<Inner>, mut applied: watch::Receiver<u64>, mut stop: watch::Receiver<bool>) {
     let mut steps_before = (0, 0);
     loop {

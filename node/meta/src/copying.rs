@@ -15,7 +15,7 @@ impl Meta {
     /// continued, unless it is to begin `again`.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn start_copy(
         &self,
         partition: PartitionId,
@@ -42,7 +42,7 @@ impl Meta {
     /// Ends a phase of a copy, in a partition that this node leads. Repeat the call while the phase stays the same.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn end_copy_phase(
         &self,
         partition: PartitionId,
@@ -56,7 +56,7 @@ impl Meta {
     /// partition. Returns true if more is due: repeat the call.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn cut_log(
         &self,
         partition: PartitionId,

@@ -34,7 +34,7 @@ use crate::slot::Slot;
 /// The pause before the next attempt to start a new incarnation in a partition without a leader.
 const RAISE_PAUSE: Duration = Duration::from_millis(50);
 
-/// How many leaders are queried at once whether their groups have the members of a plan.
+/// The maximum number of concurrent membership queries in `has_reached`.
 const GROUPS_ASKED_MAX: usize = 64;
 
 /// Settings of the partitions on this node.
@@ -121,7 +121,7 @@ impl Meta {
             let unavailable =
                 |error: RaftError| MetaError::Unavailable { partition, reason: format!("start: {error}") };
             let group = if host.has_replica(id).map_err(unavailable)? {
-                // Also one that the plan gives to another node: it takes part until the group has changed.
+                // Start it even if the plan moves it to another node: it is a member until the group removes it.
                 host.join_group(id, machine, members.clone()).await.map_err(unavailable)?
             } else if host.founds_groups() && members.holds(host.node()) {
                 host.start_group(id, machine, members.clone()).await.map_err(unavailable)?
@@ -255,7 +255,7 @@ impl Meta {
     /// timestamp, which is at least `at` (stamps-only-rise, closed-before-watermark).
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn close(&self, partition: PartitionId, at: Timestamp) -> Result<Timestamp, MetaError> {
         self.slot(partition)?.close(at).await
     }
@@ -269,11 +269,11 @@ impl Meta {
         futures::future::try_join_all(slots.iter().map(|slot| slot.close(at))).await.map(|_| ())
     }
 
-    /// Commits the stable times, and releases what they have passed (reclaim-after-all-members,
-    /// concurrency-without-clocks). Returns true if more is due: repeat the call.
+    /// Commits the stable times, and drops the tombstones and row cursors that are no longer needed
+    /// (reclaim-after-all-members, concurrency-without-clocks). Returns true if more is due: repeat the call.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn stable(&self, partition: PartitionId, times: StableTimes) -> Result<bool, MetaError> {
         let slot = self.slot(partition)?;
         match slot.propose_entry(EntryCommand::Plain(Command::Stable(times))).await? {
@@ -282,11 +282,11 @@ impl Meta {
         }
     }
 
-    /// Starts a new incarnation of this datacenter's logs in every partition (rollback-detected); waits at most `wait` for
-    /// their leaders. A lower or equal incarnation changes nothing.
+    /// Starts a new incarnation of this datacenter's logs in every partition (rollback-detected); waits at most `wait`
+    /// for their leaders. A lower or equal incarnation changes nothing.
     ///
     /// # Errors
-    /// The error of the first partition that failed; it may be repeated after any.
+    /// The error of the first partition that failed; the call is safe to retry after any error.
     pub async fn raise_incarnation(&self, to: Incarnation, wait: Duration) -> Result<(), MetaError> {
         let until = tokio::time::Instant::now() + wait;
         for slot in self.inner.slots.all() {
@@ -309,7 +309,7 @@ impl Meta {
     /// Raises or lifts one attempt's write freeze of a bucket in one partition (freeze-bucket-everywhere).
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn write_freeze(
         &self,
         partition: PartitionId,
@@ -324,7 +324,7 @@ impl Meta {
     /// (freeze-bucket-everywhere, home-takes-all-writes).
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn settle(
         &self,
         partition: PartitionId,
@@ -339,7 +339,7 @@ impl Meta {
     /// (freeze-bucket-everywhere).
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn keep_write_freezes(&self, partition: PartitionId, buckets: Vec<BucketId>) -> Result<(), MetaError> {
         let slot = self.slot(partition)?;
         match slot.propose_entry(EntryCommand::Plain(Command::Deleted { buckets })).await? {
@@ -351,16 +351,16 @@ impl Meta {
     /// Drops rows of the reclaim queue whose needles are deleted, in a partition that this node leads.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn reclaimed(&self, partition: PartitionId, rows: Vec<ReclaimName>) -> Result<(), MetaError> {
         self.command(partition, Command::Reclaimed { rows }, "reclaimed rows").await.map(drop)
     }
 
-    /// Removes released entries of a log, in a partition that this node leads (trim-the-released). Returns true if more
-    /// is due: repeat the call.
+    /// Removes log entries that every datacenter has applied, in a partition that this node leads (trim-the-released).
+    /// Returns true if more is due: repeat the call.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn trim_log(
         &self,
         partition: PartitionId,
@@ -373,7 +373,7 @@ impl Meta {
     /// From now on a partition that this node leads writes tombstones where listings do not scan them.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn separate_tombstones(&self, partition: PartitionId) -> Result<(), MetaError> {
         self.command(partition, Command::SeparateTombstones, "the place of tombstones").await.map(drop)
     }
@@ -382,15 +382,16 @@ impl Meta {
     /// left: repeat the call.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn count_usage(&self, partition: PartitionId) -> Result<bool, MetaError> {
         self.command(partition, Command::CountUsage { rows_max: ROWS_COUNTED_MAX }, "counted rows").await
     }
 
-    /// New rows of a partition that this node leads refer to no needle stamped at or below `to` (horizon-before-sweep).
+    /// Raises the horizon of a partition that this node leads. Afterwards it refuses new rows that refer to needles
+    /// stamped at or below `to` (horizon-before-sweep).
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn raise_horizon(&self, partition: PartitionId, to: Timestamp) -> Result<(), MetaError> {
         self.command(partition, Command::RaiseHorizon { to }, "a horizon").await.map(drop)
     }
@@ -398,7 +399,7 @@ impl Meta {
     /// Replaces rows that differ from those of another datacenter, in a partition that this node leads.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn correct(&self, partition: PartitionId, corrections: Vec<Correction>) -> Result<(), MetaError> {
         self.command(partition, Command::Correct { corrections }, "corrected rows").await.map(drop)
     }
@@ -406,7 +407,7 @@ impl Meta {
     /// Records how far webhooks have received the events of a partition that this node leads (events-wait-for-accept).
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn move_events(&self, partition: PartitionId, moves: Vec<EventMove>) -> Result<(), MetaError> {
         self.command(partition, Command::MoveEvents { moves }, "the progress of webhooks").await.map(drop)
     }
@@ -414,7 +415,7 @@ impl Meta {
     /// Drops the rows of renames whose old names every member has removed, in a partition that this node leads.
     ///
     /// # Errors
-    /// As `propose`; it may be repeated after any.
+    /// As `propose`; the call is safe to retry after any error.
     pub async fn forget_renames(&self, partition: PartitionId, stamps: Vec<Stamp>) -> Result<(), MetaError> {
         self.command(partition, Command::ForgetRenames { stamps }, "completed renames").await.map(drop)
     }

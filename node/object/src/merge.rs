@@ -1,4 +1,4 @@
-//! Merges the ordered lanes of the partitions into one page. Pure except for the lanes' fetches.
+//! Merges the sorted listings of the partitions ("lanes") into one page. Pure except for the lanes' fetches.
 //!
 //! A lane fetches slightly more than its share of the page, and more only when it runs out, so that a page of a
 //! thousand keys does not read a thousand rows of every partition.
@@ -9,8 +9,8 @@
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 
-/// The rows that a lane reads beyond its share, as a multiple of its square root. A hash distributes the keys, so with
-/// three all but one page in a few hundred need no further fetch.
+/// A lane reads its share plus this many times the square root of the share. Keys are distributed by hash, so with 3
+/// only one page in a few hundred needs a second fetch.
 const SHARE_EXTRA_ROOTS: usize = 3;
 
 /// An entry, or a common prefix when `value` is `None`.
@@ -84,7 +84,7 @@ impl<K: Ord, T> Eq for Head<K, T> {}
 /// The first `limit` items of all lanes, and whether more follow. A limit of 0 fetches nothing and is not truncated.
 ///
 /// # Errors
-/// The first error of a lane: never a page without a lane (listing-complete-or-error).
+/// The first error of any lane. A partial page is never returned (listing-complete-or-error).
 pub(crate) fn merge<K: Ord, T, F, E>(lanes: &mut [Lane<K, T, F>], limit: usize) -> Result<(Vec<Item<K, T>>, bool), E>
 where
     F: FnMut() -> Result<Fetched<K, T>, E>,

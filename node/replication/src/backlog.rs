@@ -29,7 +29,7 @@ pub struct BacklogQuery {
     pub limit: usize,
 }
 
-/// A page of writes that a datacenter does not have; field names are an interface.
+/// A page of writes that a datacenter does not have. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BacklogPage {

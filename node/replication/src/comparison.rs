@@ -23,7 +23,7 @@ use crate::error::reason_of;
 /// Most differences that a node remembers, the newest ones.
 const DIFFERENCES_LISTED_MAX: usize = 1000;
 
-/// What the nodes of one datacenter have compared; field names are an interface.
+/// What the nodes of one datacenter have compared. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComparisonListing {
     pub datacenter: String,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::ReplicationError;
 use crate::driver::Replication;
 
-/// A concurrent write that lost; field names are an interface.
+/// A concurrent write that lost. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Conflict {
     /// The bucket's name, or its id if the bucket was deleted.
@@ -29,7 +29,7 @@ pub struct Conflict {
     pub restore_id: Option<String>,
 }
 
-/// Makes a write that lost the current object of its key; field names are an interface.
+/// A request to restore a losing write as the current object of its key. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreRequest {
@@ -71,7 +71,7 @@ pub struct ConflictQuery {
     pub limit: usize,
 }
 
-/// A page of conflicts, oldest loser first; field names are an interface.
+/// A page of conflicts, oldest loser first. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ConflictPage {
     pub conflicts: Vec<Conflict>,

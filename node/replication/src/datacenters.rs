@@ -38,7 +38,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 /// How long to wait for the cluster maps of other datacenters.
 const NODES_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// A datacenter with its nodes, each with its addresses; field names are an interface.
+/// A datacenter with its nodes, each with its addresses. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatacenterEntry {
@@ -59,7 +59,7 @@ pub struct AddedDatacenter {
     pub others: Vec<DatacenterEntry>,
 }
 
-/// A datacenter as `meridian dc list` shows it; field names are an interface.
+/// A datacenter as `meridian dc list` shows it. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterListing {
     pub id: u8,

@@ -49,7 +49,7 @@ pub struct LinksRequest {
     pub renews: bool,
 }
 
-/// The state of the links; field names are an interface.
+/// The state of the links. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LinksReport {
     pub datacenter: String,
@@ -66,7 +66,7 @@ pub struct LinksReport {
 /// A position in the log of one partition: partition, incarnation, sequence.
 pub type DrillPlace = (u16, u32, u64);
 
-/// What a datacenter has of another one's writes, or of its own; field names are an interface.
+/// What a datacenter has of another one's writes, or of its own. Field names are part of the API.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct DrillPosition {
     pub datacenter: String,

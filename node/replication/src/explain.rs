@@ -12,7 +12,7 @@ use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 
-/// The state of one key; field names are an interface.
+/// The state of one key. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Explanation {
     pub bucket: String,

@@ -47,7 +47,7 @@ const FROZEN_MAX: Duration = Duration::from_secs(30);
 /// Fall-backs that are proposed at once.
 const FALL_BACKS_AT_ONCE: usize = 64;
 
-/// Names a datacenter, and where to continue; field names are an interface.
+/// Names a datacenter, and where to continue. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DepartureRequest {
@@ -70,7 +70,7 @@ impl DepartureRequest {
     }
 }
 
-/// How far the survivors are; field names are an interface.
+/// How far the survivors are. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DepartureProgress {
     pub name: String,

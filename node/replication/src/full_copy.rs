@@ -52,7 +52,7 @@ const PART_DEADLINE: Duration = Duration::from_secs(30);
 /// Deadline of a call after which a member counts this datacenter as having nothing: it asks all of its nodes.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How far a datacenter has copied the state of the others; field names are an interface.
+/// How far a datacenter has copied the state of the others. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullCopyProgress {
     /// Why it copies, as text.

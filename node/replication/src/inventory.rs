@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::driver::{Inner, Replication};
 use crate::{ReplicationError, error::reason_of};
 
-/// One volume of the queried datacenter; field names are an interface.
+/// One volume of the queried datacenter. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeListing {
     pub volume: u32,
@@ -50,7 +50,7 @@ pub struct CopyListing {
     pub live: Option<bool>,
 }
 
-/// One node of the queried datacenter; field names are an interface.
+/// One node of the queried datacenter. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeListing {
     pub id: u32,

@@ -20,7 +20,7 @@ use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 use crate::human_format::short_bytes;
 
-/// A datacenter that leaves; field names are an interface.
+/// A datacenter that leaves. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeavingDatacenter {
     pub name: String,

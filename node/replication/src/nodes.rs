@@ -16,7 +16,7 @@ use crate::driver::Replication;
 /// The speed that estimates assume, in bytes per second: what two copies at a time reach on common disks and networks.
 const COPY_SPEED_ASSUMED: u64 = 100 << 20;
 
-/// A node of a datacenter and where it is reached; field names are an interface.
+/// A node of a datacenter and where it is reached. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::ReplicationError;
 use crate::driver::Replication;
 
-/// A mirror that is stalled at a range that fails its checks; field names are an interface.
+/// A mirror that is stalled at a range that fails its checks. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ParkedVolume {
     pub source: String,

@@ -29,7 +29,7 @@ use crate::sources::Source;
 /// How often the leader of the control group looks at the rebuild.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A datacenter that gets back what it has lost; field names are an interface.
+/// A datacenter that gets back what it has lost. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildProgress {
     /// When it was founded again, in milliseconds since the Unix epoch; 0 while it is not known whether it has to be.
@@ -44,7 +44,7 @@ pub struct RebuildProgress {
     pub waits_for: String,
 }
 
-/// A datacenter that is being rebuilt; field names are an interface.
+/// A datacenter that is being rebuilt. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildListing {
     pub datacenter: String,

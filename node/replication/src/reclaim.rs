@@ -61,7 +61,7 @@ const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// A lag of stable-data above this is given as the reason for waiting.
 const LAG_MS_SHOWN: u64 = 20_000;
 
-/// What waits for reclaim in one datacenter; field names are an interface.
+/// What waits for reclaim in one datacenter. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReclaimListing {
     /// Overwritten and deleted versions and parts, and their bytes.

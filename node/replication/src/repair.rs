@@ -14,7 +14,7 @@ use crate::driver::Replication;
 use crate::nodes::RemovedNode;
 use crate::{ReclaimListing, ReplicationError, VerificationListing};
 
-/// Repair in the datacenter that received the request; field names are an interface.
+/// Repair in the datacenter that received the request. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairListing {
     pub datacenter: String,

@@ -34,7 +34,7 @@ const REPORT_AGE_MS_MAX: u32 = 1000;
 /// The most commands to one partition in one round; the rest waits for the next round, so that writes are not delayed.
 const COMMANDS_IN_ROUND_MAX: u32 = 8;
 
-/// What every member has; timestamps are raw. Field names are an interface.
+/// What every member has; timestamps are raw. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StableStatus {
     pub stable_meta: u64,

@@ -28,7 +28,7 @@ const REPAIRED_LISTED_MAX: usize = 100;
 /// Most verifications that an operator has requested and that are remembered.
 const RUNS_MAX: usize = 64;
 
-/// The verification of one datacenter's disks; field names are an interface.
+/// The verification of one datacenter's disks. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerificationListing {
     pub datacenter: String,

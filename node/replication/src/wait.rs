@@ -28,8 +28,8 @@ const AWAIT_CALL_MAX: Duration = Duration::from_secs(20);
 /// How long after its timeout a datacenter may take to report what delays it; after that it is reported as silent.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
-/// How long requests to a datacenter may fail before a wait is abandoned. An election, and the detection of a connection
-/// that died in a partition, take less, also on busy machines.
+/// How long requests to a datacenter may fail before a wait is abandoned. An election, and the detection of a
+/// connection that died in a partition, take less, also on busy machines.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The pause before the next request to a datacenter that did not respond to the last one.
@@ -48,7 +48,7 @@ pub struct WaitRequest {
     pub timeout_ms: u64,
 }
 
-/// The result of a wait; field names are an interface.
+/// The result of a wait. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct WaitReport {
     pub met: bool,

@@ -28,7 +28,7 @@ pub enum SecretKind {
     Admin,
 }
 
-/// What there is; field names are an interface. Versions are 8 hex digits.
+/// What there is. Field names are part of the API. Versions are 8 hex digits.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SecretsListing {
     pub versions: Vec<VersionListing>,

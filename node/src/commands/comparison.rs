@@ -22,7 +22,7 @@ const VERIFICATION: &str = "/admin/v1/verification";
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The JSON form; field names are an interface.
+/// The JSON form. Field names are part of the API.
 #[derive(Serialize)]
 struct Verified {
     #[serde(flatten)]

@@ -442,8 +442,8 @@ impl Mounted {
         self.locks.test(&self.key(number)?, owner, range, kind).await
     }
 
-    /// Takes a lock, or releases it without a `kind`. `owner`: the one of the lock, and its process. As on NFS, the next
-    /// holder sees what the previous one has written, in every mount.
+    /// Takes a lock, or releases it without a `kind`. `owner`: the one of the lock, and its process. As on NFS, the
+    /// next holder sees what the previous one has written, in every mount.
     pub async fn set_lock(
         &self,
         number: u64,

@@ -55,7 +55,7 @@ pub struct RestartRequest<'a> {
     pub is_trial: bool,
 }
 
-/// What is left, and what may be lost; field names are an interface.
+/// What is left, and what may be lost. Field names are part of the API.
 #[derive(Debug, Serialize)]
 pub struct RestartReport {
     pub datacenter: String,

@@ -1,4 +1,4 @@
-//! The open RocksDB with what must be known to encode a key, and whether it has failed.
+//! The open RocksDB database, the key prefix of each group, and the failure state.
 //!
 //! A group's state lies in one of two slots: a snapshot from a peer is written to the other one while the state is
 //! still in use, and becomes the state when the slot row flips. The slot is the top bit of the key's prefix.
@@ -53,7 +53,7 @@ pub(crate) fn key(prefix: [u8; 4], row: &[u8]) -> Vec<u8> {
     key
 }
 
-/// The first key behind all keys with this prefix.
+/// The first key after all keys with this prefix.
 pub(crate) fn prefix_end(prefix: [u8; 4]) -> Vec<u8> {
     match u32::from_be_bytes(prefix).checked_add(1) {
         Some(next) => next.to_be_bytes().to_vec(),

@@ -1,7 +1,8 @@
 //! Ids of the raft groups of a node: the prefix of all their keys.
 //!
 //! Invariants: the mapping is part of the disk format and never changes; partitions start at 16, so that the numbers
-//! below stay free for groups that a node has once; an id fits 31 bits, because the top bit of a prefix is the slot.
+//! below stay free for single groups, such as control and catalog; an id fits 31 bits, because the top bit of a prefix
+//! is the slot.
 
 use std::fmt;
 

@@ -28,7 +28,7 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The oldest protocol version that this program supports.
 pub const PROTOCOL_VERSION_MIN: u32 = 1;
 
-/// What a node of a datacenter that the others have given up gets in response (`forgotten-gets-notice`).
+/// The error message for a node of a forgotten datacenter (`forgotten-gets-notice`).
 pub const FORGOTTEN_NOTICE: &str = "the datacenter of the certificate was given up: it takes no writes any more";
 
 /// Whether a call was refused because the caller's datacenter was given up.
@@ -37,8 +37,8 @@ pub fn is_forgotten(status: &tonic::Status) -> bool {
 }
 
 /// Why a request is refused because of its sender. As a `tonic::Status`: FAILED_PRECONDITION for another cluster or
-/// protocol, INVALID_ARGUMENT for a caller that does not decode, UNAUTHENTICATED only for a removed node and for one of a
-/// datacenter that was given up.
+/// protocol, INVALID_ARGUMENT for a caller that does not decode, UNAUTHENTICATED only for a removed node and for one of
+/// a datacenter that was given up.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallerError {
     #[error("the request is of cluster {theirs}, this node is of {ours}")]
@@ -155,7 +155,7 @@ impl Members {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).members)
     }
 
-    /// Checks that the request's certificate is that of the node that it names. A node that is not a member has none.
+    /// Checks that the request's certificate is that of the node that it names. Fails for a node that is not a member.
     ///
     /// # Errors
     /// `OtherCertificate`.

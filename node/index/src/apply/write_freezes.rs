@@ -2,11 +2,11 @@
 //! (freeze-bucket-everywhere), or because the bucket's home is another datacenter (home-takes-all-writes). Both are
 //! stored in one row, which every mutation checks.
 //!
-//! Invariants: a bucket is frozen while any attempt holds its write freeze, so that concurrent agreements cannot lift
-//! each other's; of two homes the one that the catalog set later wins, in whatever order they arrive; one entry ends an
-//! attempt and sets the home that it agreed on, so that no mutation comes between. A write freeze that attempts hold is
-//! marked as open until it is lifted or the bucket is known to be deleted, so that a search for abandoned write freezes
-//! does not have to read all old ones.
+//! Invariants: each attempt to delete a bucket or move its home holds its own freeze, and the bucket is frozen until
+//! all are lifted. Of two homes, the one that the catalog set later wins, in whatever order they arrive. One raft entry
+//! lifts an attempt's freeze and sets the new home, so no mutation is applied in between. A write freeze that attempts
+//! hold is marked as open until it is lifted or the bucket is known to be deleted, so that a search for abandoned write
+//! freezes does not have to read all old ones.
 
 use meridian_types::{BucketId, Plant, Planted};
 
@@ -58,8 +58,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         })
     }
 
-    /// Joins the write freezes and the home that another datacenter has. One that is over by now is lifted like any
-    /// abandoned write freeze, once its coordinator has reported the outcome.
+    /// Merges another datacenter's write freezes and home into the local row. A freeze whose attempt has already ended
+    /// is lifted later like an abandoned one, once its coordinator has reported the outcome.
     pub(super) fn merge_write_freeze(&mut self, bucket: BucketId, other: &WriteFreezeRow) -> Result<(), MachineError> {
         let mut has_new = false;
         self.change_write_freezes(bucket, |row| {

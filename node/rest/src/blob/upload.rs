@@ -100,7 +100,7 @@ impl Upload {
 }
 
 fn too_large(size_max: u64) -> Refused {
-    let reason = format!("a body here has at most {size_max} bytes; larger ones are parts of an S3 upload");
+    let reason = format!("the body exceeds {size_max} bytes; use an S3 multipart upload");
     refused(StatusCode::PAYLOAD_TOO_LARGE, reason)
 }
 

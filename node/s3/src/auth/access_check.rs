@@ -21,7 +21,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::principal::Principal;
 use crate::protocol::target::Target;
 
-/// What is asked; field names are an interface.
+/// What is asked. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessQuestion {
@@ -35,7 +35,7 @@ pub struct AccessQuestion {
     pub key: Option<String>,
 }
 
-/// Whether it is allowed, and why; field names are an interface.
+/// Whether it is allowed, and why. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessExplanation {
     pub allowed: bool,

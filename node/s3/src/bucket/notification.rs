@@ -84,7 +84,7 @@ fn rule_of(queue: dto::QueueConfiguration) -> S3Result<EventRule> {
     Ok(rule)
 }
 
-/// The id of a rule that the client gave none. It is the same when the same configuration is sent again, so that the
+/// Generates an id for a rule without one. It is the same when the same configuration is sent again, so that the
 /// webhook continues where it was.
 fn made_id(rule: &EventRule) -> String {
     let mut hasher = DefaultHasher::new();

@@ -14,7 +14,7 @@ use crate::cli::BenchArgs;
 use crate::commands::short_bytes;
 use crate::output::table;
 
-/// The result of one workload at one target; field names are an interface.
+/// The result of one workload at one target. Field names are part of the API.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
     pub target: &'static str,

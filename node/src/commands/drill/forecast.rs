@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The most buckets that a sentence names.
 const NAMES_MAX: usize = 20;
 
-/// Field names are an interface.
+/// Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Forecast {
     /// When it was made, in milliseconds since the Unix epoch.

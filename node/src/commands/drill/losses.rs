@@ -55,7 +55,7 @@ pub fn doubtful_from(positions: &[DrillPosition]) -> Vec<DrillPlace> {
     least.into_iter().map(|(partition, (incarnation, sequence))| (partition, incarnation, sequence)).collect()
 }
 
-/// The writes that would have been lost; field names are an interface.
+/// The writes that would have been lost. Field names are part of the API.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Losses {
     pub writes: u64,

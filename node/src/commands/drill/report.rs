@@ -14,8 +14,8 @@ use super::traffic::Refusals;
 /// The most lost writes that the Markdown shows.
 const LOST_SHOWN_MAX: usize = 100;
 
-/// Field names are an interface. Times are in milliseconds since the Unix epoch, by the clock of the machine that ran
-/// the command, unless noted otherwise.
+/// Field names are part of the API. Times are in milliseconds since the Unix epoch, by the clock of the machine that
+/// ran the command, unless noted otherwise.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DrillReport {
     /// 1; a later form has another number.

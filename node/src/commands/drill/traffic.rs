@@ -24,7 +24,7 @@ pub struct Traffic {
     since: Counts,
 }
 
-/// Requests that were refused in the same way; field names are an interface.
+/// Requests that were refused in the same way. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusals {
     /// `s3` or `rest`.
