@@ -86,6 +86,11 @@ fn is_complete(version: &ObjectVersion, is_lost: &dyn Fn(&ChunkRef) -> bool) -> 
     version.body().is_none_or(|body| !body.chunks.iter().any(is_lost))
 }
 
+/// Whether a queued version has given its chunks to its successor, because its request was applied twice.
+fn is_without_chunks(version: &ObjectVersion) -> bool {
+    version.body().is_some_and(|body| body.size > 0 && body.chunks.is_empty())
+}
+
 /// The newest complete version that the null version stamped `lost` has superseded, directly or not.
 fn fall_back_of(
     kv: &dyn KvRead,
@@ -95,7 +100,8 @@ fn fall_back_of(
     is_lost: &dyn Fn(&ChunkRef) -> bool,
 ) -> Result<Option<Reclaimable>, IndexError> {
     let mut found = superseded_by(kv, bucket, key, lost)?;
-    found.retain(|row| matches!(&row.row, ReclaimRow::Version(version) if is_complete(version, is_lost)));
+    let is_usable = |version: &ObjectVersion| is_complete(version, is_lost) && !is_without_chunks(version);
+    found.retain(|row| matches!(&row.row, ReclaimRow::Version(version) if is_usable(version)));
     let mut kept = Vec::with_capacity(found.len());
     for row in found {
         // The bytes of a version that was renamed belong to another key.
@@ -227,6 +233,17 @@ mod tests {
             assert!(!queued.iter().any(|(_, value)| is_returned(value)));
         }
         assert!(fall_backs(&mut b, &[2, 3, 4]).is_empty(), "nothing is left to do");
+    }
+
+    #[test]
+    fn a_key_falls_back_past_a_request_that_was_applied_twice() {
+        let (mut lost, mut b) = (Group::new(1), Group::new(2));
+        for number in [1, 2, 2] {
+            lost.propose(put("k", number));
+        }
+        b.pull(&lost);
+        assert_eq!(fall_backs(&mut b, &[2]).len(), 1);
+        assert_eq!(etag(&b, "k"), numbered(1));
     }
 
     #[test]

@@ -111,10 +111,17 @@ impl<P: Plant> Apply<'_, '_, P> {
         winner: &VersionKind,
         bucket: BucketId,
         key: &ObjectKey,
-        loser: ObjectVersion,
+        mut loser: ObjectVersion,
     ) {
         if *winner == VersionKind::Tombstone && loser.kind == VersionKind::Tombstone {
             return; // it has no bytes, and neither has the newer tombstone, so no fallback is needed
+        }
+        // A request was applied twice (retry-under-request-id). Its chunks must wait for the successor of the second
+        // version. The first one stays in the queue without them, because it links to the versions before it.
+        if let (VersionKind::Object(winner), VersionKind::Object(body)) = (winner, &mut loser.kind)
+            && winner.chunks == body.chunks
+        {
+            body.chunks.clear();
         }
         let row = keys::reclaim_version(superseding, bucket, key, loser.stamp);
         self.view.put(row, ReclaimRow::Version(loser).to_record());

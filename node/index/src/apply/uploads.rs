@@ -76,7 +76,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         let row = keys::part(bucket, key, upload, number);
         let replaced: Option<Part> = queries::read(self.view, &row)?;
         self.part_replaced(bucket, &row, replaced.as_ref().map(|part| part.size), Some(part.size))?;
-        if let Some(replaced) = replaced {
+        // The chunks are the same if a request is applied twice (retry-under-request-id). They stay in use.
+        if let Some(replaced) = replaced.filter(|replaced| replaced.chunks != part.chunks) {
             self.queue_part(stamp, bucket, key, upload, number, replaced);
         }
         self.view.put(row, part.to_record());

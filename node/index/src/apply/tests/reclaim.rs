@@ -1,7 +1,7 @@
 //! What is removed once every member has it: rows of the reclaim queue, log entries. And where tombstones are.
 
 use meridian_replicator::StableTimes;
-use meridian_types::{Incarnation, NeedleKey, Sequence};
+use meridian_types::{Incarnation, Sequence};
 
 use crate::apply::ENTRIES_TRIMMED_MAX;
 use crate::testing::{
@@ -49,16 +49,33 @@ fn reclaimed_rows_are_dropped_only_past_the_stable_data_time() {
 fn chunks_that_a_second_attempt_refers_to_are_live() {
     for mode in [VersionMode::Null, VersionMode::Versioned] {
         let mut group = Group::new(1);
-        group.propose(put_in(mode, "a", 1));
-        group.propose(put_in(mode, "a", 1));
+        for number in [1, 2, 1] {
+            group.propose(put_in(mode, "a", number));
+        }
         if mode == VersionMode::Versioned {
             group.propose(remove("a", VersionId::Stamp(crate::testing::stamp(1, 1))));
         }
         let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
         let chunk = body(1).chunks[0].fid;
         let live = crate::LiveChunks::new(&group.kv).unwrap().of(&rows[0]).unwrap();
-        assert_eq!(live.into_iter().collect::<Vec<_>>(), [(chunk.volume, chunk.key)], "{mode:?}");
+        assert!(live.contains(&(chunk.volume, chunk.key)), "{mode:?}");
     }
+}
+
+/// Another datacenter may have both attempts, and not yet the write that replaced the second one.
+#[test]
+fn chunks_of_a_repeated_request_wait_for_the_successor_of_its_second_attempt() {
+    let mut group = Group::new(1);
+    for number in [1, 1, 2] {
+        group.propose(put("a", number));
+    }
+    let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
+    assert_eq!(rows.iter().map(queries::Reclaimable::chunks).collect::<Vec<_>>(), [&[][..], &body(1).chunks]);
+}
+
+/// Its chunks belong to the object once the upload is completed.
+#[test]
+fn a_part_that_is_stored_twice_is_not_reclaimed() {
     let mut group = Group::new(1);
     let upload = upload_id(1, 1);
     group.propose(create_upload("a", upload));
@@ -66,11 +83,9 @@ fn chunks_that_a_second_attempt_refers_to_are_live() {
     let part = crate::Part { size: 9, etag: "e".repeat(32), chunks, stored: time(1), checksums: Vec::new() };
     for _ in 0..2 {
         let (bucket, key, part) = (BUCKET, key("a"), part.clone());
-        group.propose(Operation::PutPart { bucket, key, upload, number: 1, part });
+        assert_eq!(group.propose(Operation::PutPart { bucket, key, upload, number: 1, part }), Outcome::PartStored);
     }
-    let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
-    let live = crate::LiveChunks::new(&group.kv).unwrap().of(&rows[0]).unwrap();
-    assert_eq!(live.into_iter().map(|(_, key)| key).collect::<Vec<NeedleKey>>(), [part.chunks[0].fid.key]);
+    assert!(group.rows_of(b'q').is_empty());
 }
 
 #[test]
