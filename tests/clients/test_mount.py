@@ -217,6 +217,31 @@ def test_attributes_follow_posix(disk):
         assert os.fstat(opened.fileno()).st_nlink == 0
 
 
+def test_the_helper_of_fstab_returns_when_the_bucket_is_mounted(cluster, bucket, s3, tmp_path):
+    s3.put_object(Bucket=bucket, Key="a", Body=b"bytes")
+    cluster.settle()
+    helper, directory = tmp_path / "mount.meridian", tmp_path / "disk"
+    helper.symlink_to(cluster.program)
+    directory.mkdir()
+    env = {**os.environ, "MERIDIAN_ACCESS_KEY": KEYS["ann"][0], "MERIDIAN_SECRET_KEY": KEYS["ann"][1]}
+    options = ["-o", f"rw,_netdev,noatime,ready_file={cluster.ready_file},write-buffer-mib=32"]
+    assert subprocess.run([helper, "no-such-bucket", directory, *options], env=env, timeout=DEADLINE_S).returncode == 2
+    subprocess.run([helper, bucket, directory, *options], env=env, timeout=DEADLINE_S, check=True)
+    try:
+        assert (directory / "a").read_bytes() == b"bytes"
+    finally:
+        subprocess.run(["umount", "--lazy", directory], check=True)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can hide a device")
+def test_a_missing_fuse_device_is_explained(cluster, tmp_path):
+    script = 'mount -t tmpfs none /dev || exit 77; exec "$0" mount photos "$1"'
+    ran = subprocess.run(["unshare", "--mount", "sh", "-c", script, cluster.program, tmp_path], capture_output=True)
+    if ran.returncode == 77 or ran.stderr.startswith(b"unshare:"):
+        pytest.skip("mount namespaces are not available")
+    assert ran.returncode == 2 and b"/dev/fuse is missing: run `modprobe fuse`" in ran.stderr, ran
+
+
 def test_vim_replaces_a_file(disk, elsewhere, s3, bucket):
     (disk / "letter.txt").write_text("Dear Ann\n" * 1000)
     (disk / "letter.txt").chmod(0o640)

@@ -400,10 +400,13 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     for round in 1..=rounds {
         put_all(&s3, &garbage, round).await?;
         let quiet = load.run(rate, load_time).await?;
-        let before = metric(&cluster, "dc-a", RECLAIMED).await?;
         delete_all(&s3, &garbage).await?;
-        let has_begun = async || metric(&cluster, "dc-a", RECLAIMED).await.is_ok_and(|now| now > before + 2_000.0);
-        wait_until("reclaim to begin", RETURNED, has_begun).await?;
+        // The objects that the clients overwrote are in the queue before the deleted ones.
+        let waiting = async || metric(&cluster, "dc-a", "meridian_reclaim_waiting").await;
+        let is_queued = async || waiting().await.is_ok_and(|rows| rows >= f64::from(count));
+        wait_until("the deleted objects to be counted", RETURNED, is_queued).await?;
+        let has_begun = async || waiting().await.is_ok_and(|rows| rows < f64::from(count));
+        wait_until("reclaim of the deleted objects to begin", RETURNED, has_begun).await?;
         let (began, freed_before) = (metric(&cluster, "dc-a", RECLAIMED).await?, freed_bytes(&cluster)?);
         let busy = load.run(rate, load_time).await?;
         let reclaimed = metric(&cluster, "dc-a", RECLAIMED).await? - began;
