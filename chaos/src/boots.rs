@@ -1,10 +1,10 @@
-//! Disks that are replaced, and nodes that boot in any order: the shipped rule of who confirms whom
+//! Disks that are replaced, and nodes that boot in any order: the shipped rule for which nodes confirm a boot
 //! (`meridian_topology::awaited_confirmations`) over a model of one raft group.
 //!
-//! It is a small world of its own, beside the datacenters of `World`: a seed runs many of them. A log is compared as
-//! raft does, by its last term and its length; what a node has registered is an entry of the log too.
+//! This is a small simulation, separate from `World`. Each seed runs many instances of it. Logs are compared as in
+//! raft, by their last term and their length. A node's registration is a log entry too.
 //!
-//! Invariant: fewer disks are lost than a majority has.
+//! Invariant: the lost disks are never a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Groups of each seed, and steps of each.
+/// Number of groups per seed, and of steps per group.
 const GROUPS: u32 = 40;
 const STEPS: u32 = 80;
 
@@ -28,12 +28,12 @@ enum Command {
 
 #[derive(Debug, Clone, Default)]
 struct Node {
-    /// Entries with their terms. A node that has voted has some.
+    /// Log entries with their terms. The log of a node that has voted is not empty.
     log: Vec<(u64, Command)>,
     alive: bool,
-    /// Others have confirmed this boot: it votes.
+    /// Other nodes have confirmed this boot, so the node votes.
     votes: bool,
-    /// Its disk was lost, and others remember the node.
+    /// The node's disk was lost, and other nodes remember the node.
     refused: bool,
 }
 
@@ -94,7 +94,7 @@ impl Group {
         Ok(())
     }
 
-    /// A node queries the others for the last boot of it that they know; some responses are lost.
+    /// A node queries the others for its last boot that they know of. Some responses are lost.
     fn boot(&mut self, own: NodeId, ids: &BTreeSet<NodeId>, rng: &mut Rng, plant: Sown) {
         let responds = |id: &NodeId, node: &Node, rng: &mut Rng| *id != own && node.alive && !rng.chance(100);
         let responded: Vec<_> = self.nodes.iter().filter(|(id, node)| responds(id, node, rng)).collect();
@@ -110,7 +110,7 @@ impl Group {
         node.votes = node.alive && is_confirmed;
     }
 
-    /// A majority elects the voter whose log goes furthest, and commits a write.
+    /// A majority elects the voter with the most up-to-date log, and commits a write.
     fn write(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let mut voters: Vec<NodeId> = self.nodes.iter().filter(|(_, node)| node.votes).map(|(id, _)| *id).collect();
         let majority = self.nodes.len() / 2 + 1;

@@ -42,9 +42,9 @@ const ASK_AGAIN_MS: u64 = 300;
 #[derive(Debug, Clone)]
 pub struct WriteFreezeReport {
     pub empty: bool,
-    /// The end of its own log, by group, the catalog's last.
+    /// The end of the member's own log in each group. The catalog comes last.
     pub heads: Vec<OriginCursor>,
-    /// What it has applied, by group and origin.
+    /// The positions that the member has applied, by group and origin.
     pub applied: Vec<Vec<OriginCursor>>,
 }
 

@@ -107,7 +107,7 @@ impl World {
             let what = format!("{stamp} is not above its chunks' {}", request.seen);
             return Err(Violation::new("C11 (closed-before-watermark)", what));
         }
-        // A write freeze or a home elsewhere refuses the operation before any condition is evaluated.
+        // A write freeze or a home in another datacenter refuses the operation before any condition is evaluated.
         let is_object = matches!(request.operation, IndexOperation::Put { .. } | IndexOperation::Delete { .. });
         match outcome {
             Outcome::Frozen if is_object && key.0 >= MORTAL => return Ok(()),
@@ -126,7 +126,7 @@ impl World {
                 Condition::Matches(_) => return unexpected("no condition that the workload does not make"),
             };
             if matches!(request.operation, IndexOperation::Delete { .. }) && visible.is_none() {
-                // A conditional delete of nothing succeeds and changes nothing.
+                // A conditional delete of a missing key succeeds and changes nothing.
                 let is_nothing = matches!(outcome, Outcome::Deleted { existed: false, version: None, .. });
                 return if is_nothing { Ok(()) } else { unexpected("nothing") };
             }

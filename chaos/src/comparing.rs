@@ -1,7 +1,8 @@
 //! Datacenters compare their rows while they are written to, cut off and restarted. The reply to a request arrives
 //! later, when both states have changed. All rows are sound, so no comparison may ever report a difference.
 //!
-//! Invariant: a comparison changes nothing. Without full sync, restored disks do differ, so those runs are left out.
+//! Invariant: a comparison changes nothing. Without full sync, restored disks do differ, so runs with a restore are
+//! skipped.
 
 use meridian_index::kv::MemoryKv;
 use meridian_index::{Comparison, ComparisonRequest, CopyPhase, Difference, queries, respond_to_comparison};
@@ -13,7 +14,7 @@ use crate::watermarks::PROBE_MS;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// One probe in so many sends a request: the view that is kept for the reply is a copy of the whole state.
+/// One in this many probes sends a request, because the view that is kept for the reply is a copy of the whole state.
 const PROBES_IN_REQUEST: u64 = 2;
 
 /// A comparison in progress, with the view and the request whose reply has not arrived yet.
@@ -34,7 +35,7 @@ impl World {
         let mut comparing = match self.comparing.take() {
             Some(comparing) => comparing,
             None => {
-                // Not from the world's generator: a comparison must not change what happens.
+                // Does not use the world's random generator, because a comparison must not affect the run.
                 let mut rng = Rng::new(mix(self.seed) ^ self.now_ms);
                 let here = rng.index(DATACENTERS);
                 let there = (here + 1 + rng.index(DATACENTERS - 1)) % DATACENTERS;
@@ -82,7 +83,7 @@ impl World {
         Ok(!is_restored)
     }
 
-    /// Takes the reply to the request of the probe before, and sends the next one. Returns false at the end.
+    /// Processes the reply to the previous probe's request, and sends the next request. Returns false at the end.
     fn compare_on(&mut self, comparing: &mut Comparing) -> Checked<bool> {
         if let Some((view, request)) = comparing.sent.take() {
             self.take_reply(comparing, &view, &request)?;

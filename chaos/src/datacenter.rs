@@ -38,23 +38,23 @@ pub struct Datacenter {
     pub mirrors: BTreeMap<VolumeId, Mirror>,
     /// The delete journals of its own volumes: the ends of the deleted needles.
     pub deletes: BTreeMap<VolumeId, Vec<u64>>,
-    /// By datacenter; the own one is unused.
+    /// Indexed by datacenter. The entry of this datacenter is unused.
     pub sources: Vec<Source>,
     /// Maximum duration of a sync.
     pub sync_ms_max: u64,
     pub incarnation: Incarnation,
-    /// Its disks were restored from a copy once.
+    /// Whether the datacenter's disks were ever restored from a copy.
     pub restored: bool,
     /// The members that this datacenter knows; empty while it is not a member itself.
     pub members: Vec<DatacenterId>,
-    /// When it joined. It accepts no client operations until it has everything that was written before.
+    /// When the datacenter joined. It accepts no client operations until it has everything that was written before.
     pub joined_at: Option<Timestamp>,
-    /// What all members have, as far as this datacenter knows.
+    /// The stable times of all members, as far as this datacenter knows them.
     pub stable: StableView<Sown>,
     plant: Sown,
 }
 
-/// What a datacenter knows of another.
+/// A datacenter's state for one other datacenter.
 pub struct Source {
     /// By group.
     pub lanes: Vec<Lane>,
@@ -73,7 +73,7 @@ pub struct Lane {
     pub call: Option<u64>,
     /// The datacenter that the last pull was sent to, if it was not the source.
     pub relay: Option<usize>,
-    /// Whether it is pulled from another member, because the source does not respond.
+    /// Whether the log is pulled from another member, because the source does not respond.
     pub choice: RelayChoice,
 }
 

@@ -9,7 +9,7 @@ use crate::{Checked, DATACENTERS, NODES};
 
 /// Number of faults in a run: minimum and maximum.
 const FAULTS_PER_RUN: (u64, u64) = (8, 13);
-/// So long before the heal, faults no longer wait for work that they can interrupt.
+/// Within this time before the heal, faults no longer wait for work that they can interrupt.
 const LAST_STRIKE_MS: u64 = 600;
 /// Duration of a fault.
 const DURATION_MS: (u64, u64) = (300, 4_000);
@@ -89,7 +89,7 @@ impl World {
             self.schedule(copied_ms, Event::Fault(Fault::CopyDisks { datacenter }));
             self.schedule(restored_ms, Event::Fault(Fault::RestoreDisks { datacenter }));
         }
-        // At most one disk of a datacenter: two would be two failures at the same time.
+        // At most one disk per datacenter is wiped. Two wiped disks would be two simultaneous failures.
         for datacenter in 0..DATACENTERS {
             if self.rng.chance(WIPED_PER_MILLE) {
                 let node = self.rng.index(NODES);

@@ -2,11 +2,13 @@
 //! (`meridian_replicator::Survivors`) and the shipped fall-backs (`meridian_index::lost_versions`,
 //! `Operation::FallBack`) over one partition.
 //!
-//! It is a small world of its own, beside the datacenters of `World`: a seed runs many of them. The first datacenter
-//! writes to one volume, of which each survivor has a mirror of some length, and some of its log. Then it is gone. One
-//! survivor does not respond at first, and clients go on writing to all of them.
+//! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter writes
+//! to one volume. Each survivor has a prefix of that volume as a mirror, and a part of the first datacenter's log. Then
+//! the first datacenter is destroyed. One survivor does not respond at first, and clients continue to write to all
+//! survivors.
 //!
-//! Invariant: what a key must show follows from all writes that any survivor has, and from the longest mirror of all.
+//! Invariant: the expected value of a key is derived from all writes that any survivor has, and from the longest
+//! mirror.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +28,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Worlds of each seed, and steps before the loss.
+/// Number of worlds per seed, and of steps before the loss.
 const WORLDS: u32 = 24;
 const STEPS: u32 = 60;
 /// Rounds until the survivors agree.
@@ -52,7 +54,7 @@ struct Write {
     stamp: Stamp,
     /// Identifies the object; `None` for a delete.
     number: Option<u64>,
-    /// Its place in the log of the datacenter that accepted it.
+    /// The write's position in the log of the datacenter that accepted it.
     sequence: Sequence,
     /// The end of its bytes in the lost datacenter's volume; 0 for none.
     end: u64,
@@ -144,7 +146,7 @@ impl World {
             0..4 => self.write(if rng.chance(600) { LOST } else { at }, rng).map(drop),
             4..8 => self.pull(at, other, self.sites[other].id, rng.between(1, 3) as usize),
             _ => {
-                // Bytes arrive in their order.
+                // Bytes arrive in order.
                 let more = rng.below(4) * SIZE;
                 self.sites[at].mirror = (self.sites[at].mirror + more).min(self.end);
                 Ok(())
@@ -152,7 +154,7 @@ impl World {
         }
     }
 
-    /// Returns the number of the key, unless there was nothing to delete.
+    /// Writes or deletes a random key. Returns the key's number, or `None` if there was nothing to delete.
     fn write(&mut self, at: usize, rng: &mut Rng) -> Checked<Option<u64>> {
         (self.now, self.numbers) = (self.now + 1, self.numbers + 1);
         let (name, number) = (rng.below(KEYS), (!rng.chance(250)).then_some(self.numbers));
@@ -219,7 +221,7 @@ impl World {
         }
     }
 
-    /// The first datacenter is destroyed. What the survivors show afterwards is compared with all writes.
+    /// The first datacenter is destroyed. The survivors' final state is compared with all writes.
     fn forget(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (lost, volume) = (self.sites[LOST].id, self.volume()?);
         let mut expected = self.expected()?;
@@ -246,7 +248,7 @@ impl World {
         for origin in 1..SITES {
             self.pull(coordinator, origin, self.sites[origin].id, usize::MAX)?;
         }
-        // A client writes to a survivor meanwhile: its write must stay.
+        // A client writes to a survivor meanwhile. That write must be preserved.
         let later = 1 + rng.index(SITES - 1);
         if let Some(name) = self.write(later, rng)? {
             expected.insert(name, self.writes[&name].last().and_then(|write| write.number));

@@ -1,9 +1,9 @@
-//! Datacenters that join, lose their disks, or are away for longer than the logs reach back: the shipped copy
+//! Datacenters that join, lose their disks, or are unreachable for longer than the logs are retained: the shipped copy
 //! (`meridian_replicator::PartitionCopy`, `Command::Adopt`), stable times and log trimming over one partition.
 //!
-//! It is a small world of its own, beside the datacenters of `World`: a seed runs many of them. There are three
-//! datacenters, of which the third has the accidents. A call is one step, so that everything else happens between the
-//! parts of a copy. Logs keep nothing that they need not.
+//! This is a small simulation, separate from `World`. Each seed runs many instances of it. There are three datacenters,
+//! and the faults affect the third one. A call is one step, so that everything else happens between the parts of a
+//! copy. Logs are trimmed as early as possible.
 //!
 //! Invariant: disks are lost only when the others have everything that was acknowledged, so each write must survive.
 
@@ -25,16 +25,16 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Worlds of each seed, and steps with accidents of each.
+/// Number of worlds per seed, and of steps with faults per world.
 const WORLDS: u32 = 8;
 const STEPS: u32 = 260;
-/// Rounds without accidents until everything must be everywhere.
+/// Maximum number of rounds without faults until everything must be fully replicated.
 const ROUNDS_MAX: u32 = 400;
 const KEYS: u64 = 5;
 /// How often a write only sets tags, in a thousand.
 const TAGS_PER_MILLE: u64 = 250;
 const BUCKET: BucketId = BucketId([7; 16]);
-/// The datacenter with the accidents.
+/// The datacenter that the faults affect.
 const THIRD: usize = 2;
 /// Bytes of rows in a part.
 const PART_SIZE: usize = 300;
@@ -45,15 +45,15 @@ struct Site {
     kv: MemoryKv,
     view: StableView<Sown>,
     copy: Option<Copying>,
-    /// The member whose log did not reach back to the cursor here. Like the shipped copy, this one reads from it first:
-    /// two members that miss the same entries would otherwise copy each other for ever.
+    /// The member whose log was trimmed past the local cursor. Like the shipped copy, this copy reads from that member
+    /// first. Otherwise two members that miss the same entries would copy from each other forever.
     outdated_by: Option<DatacenterId>,
 }
 
 struct Copying {
     copy: PartitionCopy<Sown>,
     began: Timestamp,
-    /// What is to be done next.
+    /// The next step of the copy.
     effect: Option<CopyEffect>,
     views: BTreeMap<u64, MemoryKv>,
 }
@@ -61,11 +61,11 @@ struct Copying {
 struct World {
     plant: Sown,
     sites: Vec<Site>,
-    /// The winner of each key: its stamp, and whether an object is there.
+    /// The winner of each key: its stamp, and whether an object exists.
     winners: BTreeMap<u64, (Stamp, bool)>,
     /// Links to the third datacenter are cut.
     is_away: bool,
-    /// The third one has not joined, and the others do not know it.
+    /// The third datacenter has not joined, and the others do not know it.
     is_absent: bool,
     now: u64,
     numbers: u64,
@@ -210,7 +210,7 @@ impl World {
         request[..8].copy_from_slice(&self.numbers.to_be_bytes());
         let outcome = site.apply(&Command::Local(vec![Proposal { request: RequestId(request), stamp, operation }]))?;
         let is_done = match outcome {
-            // Tags leave the stamp of the object.
+            // Setting tags does not change the object's stamp.
             Response::Local(outcomes) => {
                 outcomes.iter().all(|it| matches!(it, Outcome::Stored { .. } | Outcome::Deleted { .. }))
             }
@@ -278,7 +278,7 @@ impl World {
         Ok(())
     }
 
-    /// Commits the stable times, and trims what they have released.
+    /// Commits the stable times, and trims the log entries that they release.
     fn release(&mut self, at: usize, tally: &mut Tally) -> Checked {
         let members = self.members();
         let site = &mut self.sites[at];
@@ -293,7 +293,7 @@ impl World {
         Ok(())
     }
 
-    /// The logs are too large while a member is away.
+    /// Truncates the logs, as if they had grown too large while a member is unreachable.
     fn cut_logs(&mut self, at: usize, tally: &mut Tally) -> Checked {
         let site = &mut self.sites[at];
         for number in 0..=THIRD {
@@ -305,18 +305,18 @@ impl World {
         Ok(())
     }
 
-    /// The third datacenter is added: the others learn it one after the other, here in their order.
+    /// The third datacenter is added. The other members learn of it one after the other, here in index order.
     fn join(&mut self, tally: &mut Tally) -> Checked {
         (self.is_absent, self.is_away) = (false, false);
         let new = self.sites[THIRD].id;
-        // The second one learns it only when it is asked to count it.
+        // The second datacenter learns of the new member only when it receives the request to count it.
         self.sites[0].view.add_member(new);
         self.begin(THIRD, CopyReason::Joining)?;
         tally.add("copy: a datacenter joins", 1);
         Ok(())
     }
 
-    /// The third datacenter loses its disks, when another one has all that it has acknowledged.
+    /// The third datacenter loses its disks, provided that another datacenter has all its acknowledged writes.
     fn lose_disks(&mut self, tally: &mut Tally) -> Checked {
         let lost = self.sites[THIRD].id;
         let head = self.sites[THIRD].head_of(lost)?.position.sequence;
@@ -355,7 +355,7 @@ impl World {
         Ok(())
     }
 
-    /// One step of the copy at a datacenter, which begins if a log was cut or the process has restarted.
+    /// Performs one step of a datacenter's copy. A copy begins if a log was cut or the process has restarted.
     fn copy(&mut self, at: usize, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let Some(mut copying) = self.sites[at].copy.take() else {
             let row = self.sites[at].copy_row()?.filter(|row| row.phase != CopyPhase::Done);
@@ -478,7 +478,7 @@ impl World {
         })
     }
 
-    /// Without accidents everything gets everywhere, and every tombstone goes.
+    /// Without faults, all writes must reach all datacenters, and every tombstone must be removed.
     fn heal(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         self.is_away = false;
         if self.is_absent {

@@ -2,8 +2,8 @@
 //! leader. Elections are in `elections`, proposals and what clients see of them in `proposer`.
 //!
 //! The replicas of a group apply the same commands, so one state represents all of them. Invariants: every acknowledged
-//! command is committed and survives every crash; of the others, a crash keeps any prefix, as a new leader may; a
-//! replay of the log from a snapshot gives the same rows.
+//! command is committed and survives every crash; a crash keeps an arbitrary prefix of the other commands, as a new
+//! leader may; a replay of the log from a snapshot gives the same rows.
 
 use std::collections::VecDeque;
 
@@ -39,7 +39,7 @@ pub struct Flying {
     pub awaited: bool,
 }
 
-/// What a command in the log contains, for the waiting client and for the oracle.
+/// The content of a command in the log, for the waiting client and for the oracle.
 #[derive(Debug)]
 pub enum Carries {
     Local(Vec<Flying>),
@@ -89,7 +89,7 @@ pub struct Group {
     pub commit_at_ms: u64,
     pub queue: VecDeque<Request>,
     pub parked: Vec<ParkedPull>,
-    /// Superseded rows up to here were reclaimable, and this was correct.
+    /// Superseded rows up to this timestamp became reclaimable, and the checker has confirmed that this was correct.
     pub reclaim_checked: Timestamp,
 }
 
@@ -131,8 +131,8 @@ impl Group {
         Ok(Some((carries, response)))
     }
 
-    /// The leader is gone. The first `kept` uncommitted commands survive and will be applied; returns what the others
-    /// carried.
+    /// The leader is gone. The first `kept` uncommitted commands survive and will be applied. Returns the contents of
+    /// the other commands.
     pub fn cut_suffix(&mut self, kept: usize) -> Vec<Carries> {
         let lost = self.log.split_off(self.log.len().min(self.applied + kept));
         lost.into_iter().map(|slot| slot.carries).collect()

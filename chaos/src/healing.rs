@@ -22,8 +22,8 @@ use crate::{Checked, DATACENTERS, NODES, Violation};
 /// The limit after the last fault: the longest hold of a stream, the furthest clock, and a margin.
 pub const LIVENESS_MS_MAX: u64 = 30_000;
 
-/// A run ends when everything that was written so long before the heal has settled. Waiting for later writes would run
-/// the same code and only make each run longer.
+/// A run ends when everything that was written at least this long before the heal has settled. Waiting for later writes
+/// would run the same code and only make each run longer.
 const SETTLED_BEFORE_HEAL_MS: u64 = 2_000;
 
 impl World {
@@ -39,7 +39,7 @@ impl World {
         }
     }
 
-    /// Whether the run is over: each datacenter has acknowledged one more write, and everything is everywhere.
+    /// Whether the run is over: each datacenter has acknowledged one more write, and everything is fully replicated.
     pub fn has_converged(&mut self) -> Checked<bool> {
         let Some(healed_at_ms) = self.healed_at_ms else { return Ok(false) };
         let mut acknowledged = 0;
@@ -62,7 +62,7 @@ impl World {
         Ok(self.lag(healed_at_ms)?.is_none())
     }
 
-    /// A description of something that is not everywhere yet.
+    /// Describes something that is not fully replicated yet.
     pub fn lag(&self, healed_at_ms: u64) -> Checked<Option<String>> {
         let healed = Timestamp::from_unix_ms(crate::node::START_UNIX_MS + healed_at_ms);
         for datacenter in 0..DATACENTERS {
@@ -112,7 +112,7 @@ impl World {
         Ok(None)
     }
 
-    /// rollback-detected: the source went back in time, and this stream has detected it.
+    /// rollback-detected: the source was rolled back, and this stream has detected it.
     fn is_held_after_restore(&self, datacenter: usize, source: usize, group: usize) -> bool {
         let state = self.datacenters[datacenter].sources[source].lanes[group].stream.state();
         let is_held = matches!(
@@ -178,7 +178,8 @@ impl World {
 
     fn check_conflicts(&mut self) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
-        // One that joined late reads old logs. Tags in them repeat writes whose cursors were released before it joined.
+        // A datacenter that joined late reads old logs. Tag entries in these logs repeat writes whose cursors were
+        // released before it joined.
         let reads_old_logs = |datacenter: &usize| *datacenter == JOINING && self.joins_late();
         let datacenters: Vec<usize> = (0..DATACENTERS).filter(|datacenter| !reads_old_logs(datacenter)).collect();
         for datacenter in datacenters {

@@ -1,12 +1,12 @@
 //! Datacenters whose clients write, delete and remove versions while one of them imports the same keys from another
 //! store (import-yields).
 //!
-//! It is a small world of its own, beside the datacenters of `World`: a seed runs many of them. The first datacenter
-//! imports each key again and again, as the passes of an import do, and the source changes meanwhile. Logs are
-//! exchanged late and in pieces, so that the import does not know what clients do elsewhere. At the end, the import
-//! removes the delete markers that it needed, also without knowing all writes.
+//! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter imports
+//! each key repeatedly, as the passes of an import do, and the source changes meanwhile. Logs are exchanged late and in
+//! pieces, so that the import does not know what clients do elsewhere. At the end, the import removes the delete
+//! markers that it needed, also without knowing all writes.
 //!
-//! Invariant: a key shows the last write or delete of a client, whatever the import brings and in whatever order; only
+//! Invariant: a key shows the last write or delete of a client, regardless of what is imported and in which order. Only
 //! keys that no client has touched show the source's version.
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Worlds of each seed, and their steps.
+/// Number of worlds per seed, and of steps per world.
 const WORLDS: u32 = 16;
 const STEPS: u32 = 60;
 const KEYS: u64 = 4;
@@ -128,7 +128,7 @@ impl World {
         Ok(())
     }
 
-    /// One pass reaches a key, which may have changed at the source.
+    /// An import pass processes a key, which may have changed at the source.
     fn import(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (name, size) = (rng.below(KEYS), 1 + self.now / 10);
         let operation = Operation::Import {
@@ -153,7 +153,8 @@ impl World {
         }
     }
 
-    /// The import removes what is under a key: the source no longer has it, or a delete marker has no use any more.
+    /// The import removes a key's entry, because the source no longer has the object or a delete marker is no longer
+    /// needed.
     fn withdraw(&mut self, name: u64, is_due: fn(&VersionKind) -> bool, tally: &mut Tally) -> Checked {
         let (bucket, key, version) = (BUCKET, key(name)?, VersionId::Null);
         let row = queries::version_row(&self.sites[IMPORTING].kv, bucket, &key, version).map_err(broken)?;
@@ -204,7 +205,7 @@ impl World {
         }
     }
 
-    /// The import ends, and all logs arrive everywhere. Then every datacenter shows what clients wrote last.
+    /// The import ends, and all logs arrive everywhere. Then every datacenter shows the clients' last writes.
     fn check(&mut self, tally: &mut Tally) -> Checked {
         for name in 0..KEYS {
             self.withdraw(name, |kind| *kind == VersionKind::DeleteMarker, tally)?;
@@ -231,7 +232,7 @@ impl World {
     }
 }
 
-/// An object that its size identifies.
+/// An object that is identified by its size.
 fn body(size: u64) -> ObjectBody {
     ObjectBody { size, etag: format!("{size:032x}"), ..ObjectBody::default() }
 }

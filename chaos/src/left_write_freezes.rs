@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    /// Reports what the catalog has committed of an attempt, if the catalog has a leader.
+    /// Reports the state of an attempt as committed in the catalog, if the catalog has a leader.
     pub fn send_write_freeze_outcome(
         &mut self,
         datacenter: usize,

@@ -44,7 +44,7 @@ use pump::{Broken, Pump};
 /// Maximum bytes in transit in one direction of one connection. Above the bandwidth-delay product of 50 Mbit/s and 150
 /// ms.
 pub const BUFFER_SIZE_MAX: usize = 1 << 20;
-/// Maximum connections of one proxy, including those in a blackhole. Further ones wait without being accepted.
+/// Maximum connections of one proxy, including those in a blackhole. Further connections wait without being accepted.
 pub const CONNECTIONS_MAX: usize = 1024;
 /// Maximum bytes that a client may send before its connection is established; the rest waits in its socket.
 const EARLY_SIZE_MAX: usize = 16 << 10;

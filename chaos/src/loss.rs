@@ -1,8 +1,8 @@
 //! Datacenters that are destroyed while their links stall: the shipped rule of loss budgets
 //! (`meridian_replicator::LossBudget`, `loss-within-budget`) over a model of two destinations.
 //!
-//! It is a small world of its own, beside the datacenters of `World`: a seed runs several of them. A destination has
-//! everything until the last moment in which its link worked, and reports only over a working link.
+//! This is a small simulation, separate from `World`. Each seed runs several instances of it. A destination has
+//! everything up to the last moment at which its link worked, and reports only over a working link.
 
 use meridian_replicator::{Acknowledgement, KnownCopy, LossBudget, WhenUnreachable};
 use meridian_types::Timestamp;
@@ -12,20 +12,20 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Destroyed datacenters of each seed, and steps of each until then, at most.
+/// Number of destroyed datacenters per seed, and maximum number of steps before each is destroyed.
 const DATACENTERS: u32 = 20;
 const STEPS_MAX: u64 = 2_000;
 const STEP_MS: u64 = 100;
-/// A link that is silent for so long counts as cut.
+/// A link that is silent for this long counts as cut.
 const SILENCE_MS: u64 = 15_000;
-/// A write waits for its copy for so long.
+/// How long a write waits for its copy.
 const WAIT_MS: u64 = 10_000;
-/// Where the clock begins, in milliseconds since the Unix epoch.
+/// The initial time of the clock, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_795_170_475_000;
 
 struct Destination {
     copy: KnownCopy,
-    /// The link works from here on.
+    /// The link works from this time on.
     stalled_until: u64,
 }
 
@@ -51,7 +51,7 @@ fn live_and_burn(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
                 destination.stalled_until = now_ms + rng.between(500, 90_000);
             }
             if destination.stalled_until <= now_ms {
-                // What is written in this step is still on its way.
+                // The writes of this step are still in transit.
                 let durable_through = at(now_ms - STEP_MS);
                 destination.copy = KnownCopy { durable_through, reported_at: at(now_ms), is_reachable: true };
             } else if at(now_ms).ms_since(destination.copy.reported_at) > SILENCE_MS {

@@ -1,9 +1,9 @@
-//! All disks of a datacenter are lost, and it comes back: the shipped rule of when a datacenter may be founded again
-//! (`meridian_topology::judge_lost_disks`), and what the others show as being at risk meanwhile
-//! (`meridian_replicator::exposed`).
+//! All disks of a datacenter are lost, and the datacenter restarts: the shipped rule of when a datacenter may be
+//! founded again (`meridian_topology::judge_lost_disks`), and the data at risk that the other datacenters report
+//! meanwhile (`meridian_replicator::exposed`).
 //!
-//! Both are small worlds of their own, beside the datacenters of `World`. In the second one every datacenter reports
-//! exactly what it has; the check is that no loss is greater than what was shown just before it (C12).
+//! Both are small simulations, separate from `World`. In the second one, every datacenter reports exactly what it has.
+//! The check is that no loss exceeds the exposure that was shown just before it (C12).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Datacenters that boot, and clusters whose exposure is checked, of each seed; and the steps of each cluster.
+/// Number of booting datacenters per seed, of clusters per seed whose exposure is checked, and of steps per cluster.
 const BOOTS: u32 = 40;
 const CLUSTERS: u32 = 10;
 const STEPS: u32 = 60;
@@ -37,7 +37,7 @@ pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
     Ok(())
 }
 
-/// Some disks of a datacenter are lost, and one of these nodes boots while not all others run.
+/// Some disks of a datacenter are lost. One of the affected nodes boots while some other nodes are down.
 fn boot(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
     let nodes: BTreeSet<NodeId> = (1..=rng.between(1, 5) as u32).map(NodeId).collect();
     let voters: BTreeSet<NodeId> = nodes.iter().copied().take(3).collect();
@@ -64,17 +64,17 @@ fn boot(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
 #[derive(Debug, Clone)]
 struct Write {
     owner: usize,
-    /// In the owner's log.
+    /// The position in the owner's log.
     sequence: u64,
     /// The datacenters that have to mirror the byte.
     mirrors: BTreeSet<usize>,
-    /// Those that have the row, and those that have the byte.
+    /// The datacenters that have the row, and those that have the byte.
     rows: BTreeSet<usize>,
     bytes: BTreeSet<usize>,
 }
 
 impl Write {
-    /// Whether a datacenter has everything of the write that it has to have.
+    /// Whether a datacenter has all parts of the write that it must store.
     fn is_durable_in(&self, datacenter: usize) -> bool {
         self.rows.contains(&datacenter) && (!self.mirrors.contains(&datacenter) || self.bytes.contains(&datacenter))
     }
@@ -89,7 +89,7 @@ struct Cluster {
     /// Mirrors of each volume.
     mirrors: usize,
     writes: Vec<Write>,
-    /// Datacenters that get their data back, and whether their volumes are registered again.
+    /// Datacenters that are recovering their data, and whether their volumes are registered again.
     lost: BTreeMap<usize, bool>,
     /// Earlier reports.
     reported: BTreeMap<usize, HoldingReport>,
@@ -135,7 +135,7 @@ impl Cluster {
         self.writes.push(Write { owner, sequence, mirrors, rows, bytes });
     }
 
-    /// What nobody else has completely is gone, and the logs of the others end there.
+    /// A write that no other datacenter has completely is lost, and the log that contains it ends before it.
     fn lose_disks(&mut self, datacenter: usize, tally: &mut Tally) {
         for write in &mut self.writes {
             write.rows.remove(&datacenter);
@@ -151,14 +151,14 @@ impl Cluster {
         tally.add("disk: all of a datacenter", 1);
     }
 
-    /// The next row of some log that a datacenter is missing.
+    /// Copies the next missing row of some log to a datacenter.
     fn copy_row(&mut self, datacenter: usize) {
         if let Some(write) = self.writes.iter_mut().find(|write| !write.rows.contains(&datacenter)) {
             write.rows.insert(datacenter);
         }
     }
 
-    /// A byte that a datacenter has to have, once its volume is known there.
+    /// Copies a byte that a datacenter must store, once its volume is known there.
     fn copy_byte(&mut self, datacenter: usize, rng: &mut Rng) {
         let knows_own = self.lost.get(&datacenter) != Some(&false);
         let is_due = |write: &&mut Write| {
@@ -172,7 +172,7 @@ impl Cluster {
         }
     }
 
-    /// What a datacenter reports.
+    /// The report of a datacenter.
     fn report(&self, datacenter: usize) -> HoldingReport {
         let of = |owner: usize| self.writes.iter().filter(move |write| write.owner == owner);
         let partition = PartitionId(0);
@@ -206,7 +206,7 @@ impl Cluster {
         }
     }
 
-    /// A datacenter is silent since its last report. Its writes that others received since then are shown, too.
+    /// A datacenter has been silent since its last report. Its writes that others received since then are shown, too.
     fn check_old_report(&mut self, rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
         let datacenter = rng.index(self.count);
         if !self.lost.is_empty() {
@@ -236,7 +236,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Compares what would be lost with each datacenter with what is shown.
+    /// Compares the actual loss, if each datacenter were destroyed, with the exposure that is shown.
     fn check(&self, plant: Sown, tally: &mut Tally) -> Checked {
         let reports: BTreeMap<DatacenterId, HoldingReport> =
             (0..self.count).map(|datacenter| (id(datacenter), self.report(datacenter))).collect();

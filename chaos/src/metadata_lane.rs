@@ -70,8 +70,8 @@ impl World {
             return None;
         }
         let relay = DATACENTERS - place.datacenter - source;
-        // A joining datacenter has not copied what the members had. What others have of a restored one is not its
-        // history any more.
+        // A joining datacenter has not copied the members' data yet. The other datacenters' copies of a restored
+        // datacenter's log no longer match its history.
         let is_member = |datacenter: usize| {
             let subject = &self.datacenters[datacenter];
             !subject.members.is_empty() && subject.joined_at.is_none() && !subject.restored
@@ -150,7 +150,7 @@ impl World {
             }
             PullDecision::UpToDate if head.closed > cursor.applied_through => Vec::new(),
             PullDecision::UpToDate => return Ok(None),
-            // Only the origin itself can say that its log does not continue a cursor.
+            // Only the origin itself can report that its log does not continue a cursor.
             _ if origin != self.datacenters[place.datacenter].id => return Ok(Some(PullOutcome::NotServing)),
             PullDecision::NeedsFullSync => return Ok(Some(PullOutcome::NeedsFullSync)),
             PullDecision::Refuse(refusal) => return Ok(Some(PullOutcome::Refused(self.refusal(place, &refusal)))),

@@ -41,7 +41,7 @@ pub enum Message {
     HelloReply {
         group: usize,
     },
-    /// What the sender has of the other members.
+    /// The sender's report of its replication progress from the other members.
     Member(MemberReport),
     /// Raises or lifts a bucket's write freeze (freeze-bucket-everywhere).
     WriteFreeze {

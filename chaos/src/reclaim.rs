@@ -25,7 +25,7 @@ use crate::{Checked, DATACENTERS, Violation};
 const ROWS_IN_COMMAND_MAX: usize = 20;
 /// How often, in a thousand reports, a mirror is moved to another node.
 const MOVED_PER_MILLE: u64 = 30;
-/// How often, in a thousand reports, a group begins to write tombstones apart from objects.
+/// How often, in a thousand reports, a group begins to write tombstones separately from objects.
 const SEPARATED_PER_MILLE: u64 = 100;
 /// How often, in a thousand reports, a group counts further rows for the usage of buckets.
 const COUNTED_PER_MILLE: u64 = 200;
@@ -41,7 +41,7 @@ pub struct MirrorDeletes {
 }
 
 impl MirrorDeletes {
-    /// For the copy on a new node.
+    /// Resets the state when the mirror moves to a new node.
     fn moved(&mut self, journal: &[u64], forgets: bool) {
         *self = Self { known: BTreeSet::new(), taken: if forgets { journal.len() } else { 0 } };
     }
@@ -85,12 +85,12 @@ impl World {
         Ok(())
     }
 
-    /// No datacenter that serves clients shows a version with this chunk.
+    /// Checks that no datacenter that serves clients shows a version with this chunk.
     fn check_unused(&self, group: usize, row: &Reclaimable, chunk: &ChunkRef) -> Checked {
         if self.datacenters.iter().any(|datacenter| datacenter.restored) {
             return Ok(());
         }
-        // A datacenter that joined late applies what the others had done before.
+        // A datacenter that joined late is still applying the earlier writes of the others.
         let serving = |datacenter: &usize| *datacenter != JOINING || !self.joins_late();
         let query =
             VersionListQuery { prefix: row.key.as_str().to_owned(), limit: usize::MAX, ..VersionListQuery::default() };
@@ -136,7 +136,7 @@ impl World {
         Ok(())
     }
 
-    /// The usage of buckets is that of their rows, as far as these are counted.
+    /// Checks that the usage of each bucket matches its rows, as far as the rows have been counted.
     pub fn check_usage(&mut self) -> Checked {
         for (datacenter, subject) in self.datacenters.iter().enumerate() {
             for group in &subject.groups {
@@ -152,12 +152,12 @@ impl World {
         Ok(())
     }
 
-    /// Whether the third datacenter was no member from the start.
+    /// Whether the third datacenter was not a member at the start.
     pub fn joins_late(&self) -> bool {
         self.datacenters[JOINING].members.is_empty() || self.tally.count("member: added") > 0
     }
 
-    /// A report of a source's volumes brings their deletes.
+    /// Applies the deletes in a report of a source's volumes.
     pub fn take_deletes(&mut self, datacenter: usize, deletes: &[(VolumeId, Vec<u64>)]) {
         if !self.datacenters[datacenter].nodes[DRIVER].alive {
             return;
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// A mirror that has not all deletes of its source.
+    /// Finds a mirror that is missing deletes of its source.
     pub fn missing_delete(&self, datacenter: usize, source: usize) -> Option<VolumeId> {
         let subject = &self.datacenters[datacenter];
         let missing = self.datacenters[source].deletes.iter().find(|(volume, journal)| {

@@ -3,10 +3,10 @@
 //! and a search deletes needles without rows. Another datacenter reads the logs, each at its own speed. Half of the
 //! runs end with the loss of the first datacenter, and the other one completes its renames.
 //!
-//! This is a small world of its own, beside the datacenters of `World`. Its checks: the bytes of every visible object
-//! are there; when all loans have ended, no two keys have the same bytes; an object without other changes is visible
-//! under one of its names throughout its rename; in the end the other datacenter has the same objects, and would delete
-//! none of their bytes if it had to reclaim them.
+//! This is a small simulation, separate from `World`. It checks the following: the bytes of every visible object exist;
+//! when all loans have ended, no two keys have the same bytes; an object without other changes is visible under one of
+//! its names throughout its rename; in the end the other datacenter has the same objects, and would delete none of
+//! their bytes if it had to reclaim them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Small worlds of each seed, and the steps of each.
+/// Number of worlds per seed, and of steps per world.
 const WORLDS: u32 = 8;
 const PARTITIONS: usize = 3;
 const STEPS: u32 = 150;
@@ -35,7 +35,7 @@ const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const BUCKET: BucketId = BucketId([7; 16]);
 const START_MS: u64 = 1_790_000_000_000;
 const RULE: &str = "C2 a renamed object keeps its bytes";
-/// Horizons are at most so many stamps behind: few enough for moves to get behind them.
+/// Horizons lag by at most this many stamps. The distance is small enough that some moves are older than a horizon.
 const HORIZON_DISTANCE_MAX: u64 = 40;
 /// Entries of a log that the other datacenter reads at once.
 const ENTRIES_MAX: u64 = 8;
@@ -71,9 +71,9 @@ struct Rename {
     lent: Stamp,
     body: ObjectBody,
     old_names: Vec<OldName>,
-    /// Once its outcome is known.
+    /// Whether the new name took the chunks; `None` until the outcome is known.
     is_taken: Option<bool>,
-    /// Another client has written one of the keys since.
+    /// Another client has written one of the keys since the rename began.
     is_disturbed: bool,
 }
 
@@ -113,10 +113,10 @@ impl Group {
 
 struct Renames {
     partitions: [Group; PARTITIONS],
-    /// Those of the other datacenter.
+    /// The partitions of the other datacenter.
     others: [Group; PARTITIONS],
     running: Vec<Rename>,
-    /// The loans whose chunks were taken. The old names do not count any more, although they are still shown.
+    /// The loans whose chunks were taken. The old names no longer own the chunks, although they are still visible.
     taken: BTreeSet<Stamp>,
     /// Requests to take chunks that are delayed, and may arrive after everything else.
     delayed: Vec<Rename>,
@@ -205,7 +205,7 @@ impl Renames {
         touched.for_each(|rename| rename.is_disturbed = true);
     }
 
-    /// `twice`: the outcome of the first attempt is forgotten, and so the second one is applied, too.
+    /// With `twice`, the outcome of the first attempt is forgotten, so a second attempt is applied too.
     fn put(&mut self, at: usize, twice: bool) -> Checked {
         self.disturb(at);
         let number = self.written.len() as u64 + 1;
@@ -258,7 +258,7 @@ impl Renames {
         }
         match rename.is_taken {
             None => {
-                // The response may be lost, and the request still under way.
+                // The response may be lost, and the request may still be in transit.
                 let is_taken = if rng.chance(100) {
                     self.delayed.push(rename.clone());
                     false
@@ -310,7 +310,7 @@ impl Renames {
         self.propose(partition_of(from), end).map(drop)
     }
 
-    /// Another node ends the loans that are open, as `finish_left_renames` does. With `rng` it may fail, too.
+    /// Another node ends the loans that are open, as `finish_left_renames` does. With `rng` that node may fail too.
     fn recover(&mut self, mut rng: Option<&mut Rng>) -> Checked {
         for partition in 0..PARTITIONS {
             let loans = queries::open_loans(&self.partitions[partition].kv, usize::MAX).map_err(unreadable)?;
@@ -349,8 +349,8 @@ impl Renames {
         forget_renames(&mut self.others, through)
     }
 
-    /// The first datacenter renames an object a few times and is lost. The other one has a part of each log, and leaves
-    /// one name to each object as `dc forget` does.
+    /// The first datacenter renames an object a few times and is lost. The other datacenter has a part of each log, and
+    /// keeps one name for each object, as `dc forget` does.
     fn lose_datacenter(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (mut from, mut safe) = (rng.index(KEYS.len()), None);
         if rng.chance(500) {
@@ -404,7 +404,7 @@ impl Renames {
         self.check_reclaim_by_other()
     }
 
-    /// Reads a partition for a search for unused needles. The last one ends the search.
+    /// Reads a partition for a search for unused needles. The last partition ends the search.
     fn search(&mut self, partition: usize) -> Checked {
         self.views[partition] = Some(self.partitions[partition].kv.clone());
         let [Some(first), Some(second), Some(third)] = &self.views else { return Ok(()) };
@@ -461,7 +461,7 @@ impl Renames {
         Ok(())
     }
 
-    /// It has all logs.
+    /// Checks the other datacenter after it has applied all logs.
     fn check_other_datacenter(&self) -> Checked {
         let objects = visible(&self.others)?;
         if objects != visible(&self.partitions)? {
@@ -531,7 +531,7 @@ fn needles<'c>(chunks: impl IntoIterator<Item = &'c ChunkRef>) -> impl Iterator<
     chunks.into_iter().flat_map(ChunkRef::fids).map(|fid| (fid.volume, fid.key))
 }
 
-/// What is deleted when a row is reclaimed.
+/// The needles that are deleted when a row is reclaimed.
 fn dead_needles(kv: &MemoryKv, row: &Reclaimable) -> Checked<Vec<(VolumeId, NeedleKey)>> {
     let live = LiveChunks::new(kv).and_then(|live| live.of(row)).map_err(unreadable)?;
     Ok(needles(row.chunks()).filter(|needle| !live.contains(needle)).collect())
@@ -546,7 +546,7 @@ fn visible(partitions: &[Group; PARTITIONS]) -> Checked<BTreeMap<usize, ObjectBo
     Ok(visible)
 }
 
-/// An object with a deleted needle.
+/// Finds an object that refers to a deleted needle.
 fn missing(
     objects: &BTreeMap<usize, ObjectBody>,
     deleted: &BTreeSet<(VolumeId, NeedleKey)>,

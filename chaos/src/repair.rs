@@ -1,12 +1,12 @@
 //! Datacenters that repair themselves while nodes and disks are lost: the shipped planner
 //! (`meridian_topology::plan_repair`) and the shipped state machine of the control group, over a model of files.
 //!
-//! It is a small world of its own, beside the datacenters of `World`: a seed runs several of them. Leaders see which
-//! nodes are there, but some of their plans are committed late, as by a leader that was replaced. Some volumes belong
-//! to this datacenter, others are mirrored here.
+//! This is a small simulation, separate from `World`. Each seed runs several instances of it. Leaders see which nodes
+//! are alive, but some of their plans are committed late, as by a leader that was replaced. Some volumes belong to this
+//! datacenter, others are mirrored here.
 //!
-//! Invariant: no disk is lost unless the rows promise another complete file of everything on it. So only a wrong step
-//! can lose the last one.
+//! Invariant: a disk is lost only if, according to the rows, every volume on it has another complete file. So only a
+//! wrong repair step can lose the last file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,17 +21,17 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Datacenters of each seed, and steps with faults of each.
+/// Number of datacenters per seed, and of steps with faults per datacenter.
 const DATACENTERS: u32 = 2;
 const STEPS: u32 = 250;
-/// Rounds without faults until everything must be whole.
+/// Maximum number of rounds without faults until everything must be repaired.
 const ROUNDS_MAX: u32 = 300;
 const OWN_VOLUMES: u32 = 8;
 const MIRRORS: u32 = 6;
 const CODES: [&str; 4] = ["001", "010", "002", "011"];
 const SIZE: u64 = 4096;
 const BUDGET: RepairBudget = RepairBudget { copies_max: 6, copies_per_node_max: 2 };
-/// A node that is away for so many steps is silent, and gone.
+/// Number of steps after which an absent node counts as silent, and as gone.
 const SILENT_AFTER: u32 = 4;
 const GONE_AFTER: u32 = 12;
 
@@ -213,7 +213,7 @@ impl Datacenter {
         Ok(())
     }
 
-    /// Whether the rows promise a complete file of each volume on another disk than that of `node`.
+    /// Whether, according to the rows, each volume has a complete file on a disk other than that of `node`.
     fn promises_all_without(&self, node: Option<NodeId>, with_mirrors: bool) -> Checked<bool> {
         let rows = self.rows()?;
         let is_there = |id: NodeId| Some(id) != node && !self.nodes[&id].is_lost;
@@ -226,7 +226,7 @@ impl Datacenter {
         Ok(has_own && (!with_mirrors || rows.mirrors().all(|(volume, ..)| has_mirror(volume))))
     }
 
-    /// Every volume has a complete file on some disk, or can be fetched again.
+    /// Checks that every volume has a complete file on some disk, or can be fetched again.
     fn check_files(&self) -> Checked {
         let rows = self.rows()?;
         let own = rows.volumes().iter().map(|record| record.id);
@@ -268,7 +268,7 @@ impl Datacenter {
         Ok(!steps.is_empty())
     }
 
-    /// What a node does for the rows that name it, as `local_repair` does. Returns whether there was anything.
+    /// Performs a node's work for the rows that name it, as `local_repair` does. Returns whether there was any work.
     fn work(&mut self, id: NodeId, tally: &mut Tally) -> Checked<bool> {
         if self.nodes[&id].away_since.is_some() {
             return Ok(false);
@@ -308,8 +308,8 @@ impl Datacenter {
         Ok(has_worked)
     }
 
-    /// All nodes that still have a disk return, and nothing else fails: in the end each volume is complete where the
-    /// rows say, and nowhere else.
+    /// All nodes that still have a disk return, and nothing else fails. In the end, each volume must be complete on the
+    /// nodes that the rows name, and on no others.
     fn heal(&mut self, tally: &mut Tally) -> Checked {
         self.late.clear();
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
@@ -342,7 +342,7 @@ impl Datacenter {
         let rows = self.rows()?;
         let replicas = || rows.volumes().iter().flat_map(|record| record.replicas().map(|node| (record.id, node)));
         let mirrors = || rows.mirrors().map(|(volume, node, _)| (volume, node));
-        // Nothing can be fetched from a lost datacenter: what is there stays where it is.
+        // Nothing can be fetched from a lost datacenter, so the existing mirrors stay on their nodes.
         let fetched = mirrors().filter(|_| !self.source_is_lost);
         for (volume, id) in replicas().chain(fetched) {
             let node = &self.nodes[&id];

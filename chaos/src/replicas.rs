@@ -1,4 +1,4 @@
-//! The replicas of a volume that has two in its datacenter, one on each node: the shipped state machines of
+//! The replicas of a volume that has two replicas in its datacenter, one on each node: the shipped state machines of
 //! `meridian-volume-replicas` over models of files, syncs and calls. Sealing of such a volume is in `sealing`.
 //!
 //! Bytes are counted and never stored. Invariants: a file contains what was synced, and a crash keeps all or nothing of
@@ -54,7 +54,7 @@ pub enum Step {
     Fence {
         node: usize,
     },
-    /// Its response reaches control.
+    /// The response to the fence request reaches control.
     Fenced {
         node: usize,
         response: FenceResponse,

@@ -43,7 +43,7 @@ pub struct Report {
     pub tally: Tally,
     /// A hash of all events.
     pub trace: u64,
-    /// Virtual milliseconds from the end of the last fault until everything was everywhere.
+    /// Virtual milliseconds from the end of the last fault until everything was fully replicated.
     pub healing_ms: u64,
 }
 

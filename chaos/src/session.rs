@@ -1,8 +1,9 @@
 //! Clients that move between datacenters and carry a causal token (session-waits-for-token): the shipped record, its
 //! text, and a shell's wait for W_meta of the origins in it.
 //!
-//! C5: in every datacenter that admits it, a session reads of each key what it has seen, or something greater, even if
-//! it learnt of it from another session; and its writes win over what it has seen of the key.
+//! C5: in every datacenter that admits a session, a read of a key returns the version that the session has seen or a
+//! greater one. This also holds if the session learnt of the version from another session. The session's writes win
+//! over the versions that it has seen.
 //!
 //! Invariants: the expected minimum stamps come from responses and never from the token; a restored disk ends all
 //! sessions, because the lost writes can't be shown again.
@@ -44,7 +45,7 @@ pub enum Step {
 pub struct Session {
     /// The token of the last response; `None` before the first one.
     token: Option<String>,
-    /// The greatest stamp that it has seen of each key.
+    /// The greatest stamp that the session has seen for each key.
     floors: BTreeMap<KeyIndex, Stamp>,
     /// A request is in progress: the token of another session can't be merged now.
     is_busy: bool,
@@ -65,7 +66,7 @@ impl World {
         }
     }
 
-    /// Ends all sessions: no datacenter can show what a restored disk has lost.
+    /// Ends all sessions, because no datacenter can return the writes that a restored disk has lost.
     pub fn end_sessions(&mut self) {
         self.sessions.clear();
     }

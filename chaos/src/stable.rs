@@ -1,10 +1,10 @@
 //! Stable times in the simulation: members exchange their committed reports, each computes with the shipped
-//! `StableView` what all of them have, and commits it in its groups; the simulation's counterpart of `stable` in
-//! `node/replication`. It also lets the third datacenter join late (silent-member-counts-zero).
+//! `StableView` the times that all members have reached, and commits them in its groups; the simulation's counterpart
+//! of `stable` in `node/replication`. It also lets the third datacenter join late (silent-member-counts-zero).
 //!
-//! Invariants: a view starts at what is committed here, and its reports do not survive a crash. A joining datacenter
-//! starts only after every member counts it, and serves clients only once it has everything that the members had:
-//! earlier writes would be concurrent with rows that the members have removed. Nothing is reclaimable before its
+//! Invariants: a view starts at the locally committed times, and its reports do not survive a crash. A joining
+//! datacenter starts only after every member counts it, and serves clients only once it has everything that the members
+//! had: earlier writes would be concurrent with rows that the members have removed. Nothing is reclaimable before its
 //! successor is durable wherever it must be (reclaim-after-all-members).
 
 use meridian_index::{Command, queries};
@@ -25,7 +25,8 @@ const REPORT_MS: (u64, u64) = (150, 350);
 pub const JOINING: usize = 2;
 
 impl World {
-    /// Sends the others what is committed here, and commits what all members are known to have.
+    /// Sends the locally committed state to the other members, and commits the times that all members are known to have
+    /// reached.
     pub fn stable_tick(&mut self, datacenter: usize) -> Checked {
         let after_ms = self.rng.between(REPORT_MS.0, REPORT_MS.1);
         self.schedule(after_ms, Event::StableTick { datacenter });
@@ -71,7 +72,7 @@ impl World {
         }
     }
 
-    /// The driver has restarted: it only knows what is committed, and the members.
+    /// The driver has restarted. It knows only the committed state and the members.
     pub fn restart_stable(&mut self, datacenter: usize) -> Checked {
         let plant = self.plant();
         let subject = &mut self.datacenters[datacenter];
@@ -125,7 +126,8 @@ impl World {
         if !subject.members.contains(&joining) {
             subject.members.push(joining);
             subject.stable.add_member(joining);
-            // Everything that all had before it was a member is already stable, even if it is not committed yet.
+            // Everything that all members had before the new datacenter joined is already stable, even if it is not
+            // committed yet.
             let passed = subject.stable.times().data;
             for group in &mut subject.groups {
                 group.reclaim_checked = group.reclaim_checked.max(passed);
@@ -150,7 +152,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether clients are served: not by a datacenter that has not joined yet, or has not caught up since.
+    /// Whether a datacenter serves clients. It does not before it has joined and caught up.
     pub fn serves(&mut self, datacenter: usize) -> bool {
         // A source with restored disks may be held permanently.
         let others: Vec<usize> =

@@ -111,7 +111,7 @@ pub const CHECKS: &[&str] = &[
     "… events accepted by a webhook",
 ];
 
-/// Of the datacenters that repair themselves: faults, then checkers.
+/// Counters of the repair simulation: faults, then checkers.
 pub const REPAIR: &[&str] = &[
     "repair: a node away",
     "repair: a disk lost",
@@ -123,7 +123,7 @@ pub const REPAIR: &[&str] = &[
     "C8 every volume is whole after repair",
 ];
 
-/// Of the datacenters that copy others, and of those that are forgotten: accidents, then progress and checkers.
+/// Counters of the simulations of full copies and of forgotten datacenters: faults, then progress and checkers.
 pub const COPY: &[&str] = &[
     "copy: a datacenter joins",
     "copy: all disks of a datacenter lost",
@@ -142,11 +142,11 @@ pub const COPY: &[&str] = &[
     "C2 no import replaces a write or returns a delete",
 ];
 
-/// Of renames: progress, then the checker.
+/// Counters of the rename simulation: progress, then the checker.
 pub const RENAMES: &[&str] =
     &["… renames begun", "… renames whose coordinator died", "… renames ended", "C2 a renamed object keeps its bytes"];
 
-/// All of them by the titles of their tables.
+/// All counters, grouped by the titles of their tables.
 const NAMES: [(&str, &[&str]); 5] =
     [("FAULT", FAULTS), ("CHECK", CHECKS), ("REPAIR", REPAIR), ("COPY", COPY), ("RENAME", RENAMES)];
 

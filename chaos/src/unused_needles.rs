@@ -1,8 +1,8 @@
 //! The search for needles of failed writes in the simulation; the counterpart of `unused_needles` in
 //! `node/replication`.
 //!
-//! Invariant (horizon-before-sweep): what is committed refers to no needle that was deleted before. A datacenter whose
-//! disks were restored does not search.
+//! Invariant (horizon-before-sweep): no committed row refers to a needle that was deleted before the commit. A
+//! datacenter whose disks were restored does not search.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::proposer::unreadable;
 use crate::world::World;
 use crate::{Checked, Violation};
 
-/// How long a write may take: so short that some take longer.
+/// How long a write may take. The limit is so short that some writes exceed it.
 const WRITE_MS_MAX: u64 = 300;
 /// How often a datacenter searches, in a thousand reports.
 const SEARCHED_PER_MILLE: u64 = 400;
@@ -53,7 +53,7 @@ impl World {
         Ok(())
     }
 
-    /// A proposal with this outcome was applied for the first time.
+    /// Checks the needles of a proposal that was applied for the first time, with this outcome.
     pub fn check_needles(&mut self, datacenter: usize, operation_index: usize, outcome: &Outcome) -> Checked {
         self.tally.add("… writes refused behind a horizon", u64::from(*outcome == Outcome::TookTooLong));
         let is_new = matches!(outcome, Outcome::Stored { .. } | Outcome::PartStored | Outcome::Completed { .. });

@@ -35,7 +35,7 @@ pub struct Volume {
     close_target: Timestamp,
     full: bool,
     pub sealed: bool,
-    /// Only if it has a second replica in its datacenter.
+    /// Set only if the volume has a second replica in its datacenter.
     pub replicas: Option<Replicas>,
 }
 
@@ -112,7 +112,7 @@ impl Volume {
         self.close_target = self.close_target.max(at);
     }
 
-    /// Everything stamped at or below it is below `committed`.
+    /// The closed timestamp: everything stamped at or below it is below `committed`.
     fn closed(&self) -> Timestamp {
         match self.unsynced.first() {
             Some((_, stamp)) => self.close_target.min(Timestamp::from_raw(stamp.raw() - 1)),
@@ -144,7 +144,7 @@ impl Volume {
 /// The copy of another datacenter's volume.
 #[derive(Debug, Clone, Default)]
 pub struct Mirror {
-    /// All bytes below it are durable, except parked ranges.
+    /// All bytes below this offset are durable, except parked ranges.
     pub have: u64,
     /// The greatest committed offset that the source has reported.
     pub target: u64,
@@ -193,7 +193,7 @@ impl Mirror {
 #[derive(Debug, Clone, Default)]
 pub struct Registry {
     pub volumes: BTreeMap<VolumeId, Volume>,
-    /// No volume is created with a stamp at or below it.
+    /// No volume is created with a stamp at or below this timestamp.
     pub closed: Timestamp,
     /// Number of volumes ever created; never decreased, not even by a restored disk (ids-issued-once).
     pub made: u32,

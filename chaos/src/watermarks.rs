@@ -1,5 +1,6 @@
 //! The probe: at regular intervals it assumes the loss of every datacenter, one after the other, and compares what
-//! would be lost with the watermarks that the others report (C12). It also ends the run when everything is everywhere.
+//! would be lost with the watermarks that the others report (C12). It also ends the run when everything is fully
+//! replicated.
 //!
 //! Invariant: a probe changes nothing except the reports.
 

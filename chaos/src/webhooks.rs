@@ -1,10 +1,10 @@
-//! Events of one partition on their way to a webhook: the shipped state machine of the delivery
+//! Delivery of one partition's events to a webhook: the shipped state machine of the delivery
 //! (`meridian_replicator::EventDelivery`) over the shipped log (`meridian_index::queries::events_behind`).
 //!
-//! It is a small world of its own, beside the datacenters of `World`: a seed runs many of them. Clients write, the log
-//! is trimmed as far as it may be, the receiver fails at times, and leaders are replaced at any step.
+//! This is a small simulation, separate from `World`. Each seed runs many instances of it. Clients write, the log is
+//! trimmed as far as it may be, the receiver fails at times, and leaders are replaced at any step.
 //!
-//! Invariant: what the webhook must have received follows from the responses to the clients alone.
+//! Invariant: the events that the webhook must receive are derived only from the responses to the clients.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +21,14 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Worlds of each seed, and the steps of each one with faults.
+/// Number of worlds per seed, and of steps with faults per world.
 const WORLDS: u32 = 12;
 const STEPS: u32 = 400;
 /// Steps without faults until everything has arrived.
 const STEPS_TO_END_MAX: u32 = 5_000;
 const KEYS: u64 = 4;
 const BUCKET: BucketId = BucketId([7; 16]);
-/// No event of it is sent.
+/// A bucket whose events are not sent.
 const OTHER_BUCKET: BucketId = BucketId([8; 16]);
 
 struct World {
@@ -36,7 +36,7 @@ struct World {
     machine: PlantedMachine<Sown>,
     kv: MemoryKv,
     delivery: EventDelivery<Sown>,
-    /// What the delivery waits for.
+    /// The effect that the delivery is waiting for.
     effect: DeliveryEffect,
     /// The events that were read last.
     events: Vec<ObjectEvent>,
@@ -144,7 +144,7 @@ impl World {
         }
     }
 
-    /// Every other datacenter has everything: the log is trimmed as far as the webhook allows.
+    /// Trims the log as far as the webhook allows, as if every other datacenter had all entries.
     fn trim(&mut self) -> Checked {
         let greatest = queries::state(&self.kv).map_err(broken)?.greatest;
         let times = StableTimes { meta: greatest, data: greatest, settled: greatest };
@@ -153,7 +153,7 @@ impl World {
         self.apply(&Command::TrimLog { origin: self.id, through }).map(drop)
     }
 
-    /// The next leader knows only what is committed. The request of the old one may arrive nevertheless.
+    /// The next leader knows only the committed state. The old leader's request may still arrive.
     fn replace_leader(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         if self.effect == DeliveryEffect::Send && rng.chance(500) {
             self.receive();

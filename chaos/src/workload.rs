@@ -35,16 +35,16 @@ const RETRIES_MAX: u32 = 3;
 pub enum Kind {
     Put(Condition),
     Delete(Condition),
-    /// Of the object that is there.
+    /// Sets the tags of the existing object.
     SetTags,
     Multipart {
         abort: bool,
     },
     CreateBucket,
     UpdateBucket,
-    /// Of the bucket that is repeatedly created and deleted, in two phases.
+    /// Deletes, in two phases, the bucket that is repeatedly created and deleted.
     DeleteBucket,
-    /// Of the bucket with a home, to a datacenter, in two phases.
+    /// Moves the bucket's home to this datacenter, in two phases.
     MoveHome(usize),
 }
 
@@ -76,7 +76,7 @@ pub struct Operation {
     /// An attempt had an unknown outcome.
     pub uncertain: bool,
     pub retries: u32,
-    /// Lost by its datacenter with a restored disk.
+    /// The operation was lost when its datacenter's disks were restored.
     pub forgotten: bool,
     pub after_heal: bool,
 }

@@ -173,11 +173,11 @@ pub struct World {
     pub tally: Tally,
     /// The last unique number for calls and other identifiers.
     pub names: u64,
-    /// The run is over: everything is everywhere.
+    /// The run is over: everything is fully replicated.
     pub converged: bool,
     /// When all links, disks and clocks were healed.
     pub healed_at_ms: Option<u64>,
-    /// The maximum that a clock was ahead when its guard accepted it.
+    /// The furthest that a clock was ahead when its guard accepted it.
     pub believed_offset_ms_max: i64,
     pub disk_copies: BTreeMap<usize, DiskCopy>,
     /// By call.

@@ -5,11 +5,11 @@
 use meridian_chaos::{Failure, Options, PlantedBug, Report, Tally, run_seed};
 
 const SEEDS_DEFAULT: u64 = 500;
-/// One seed in so many runs twice.
+/// One seed in this many runs twice.
 const REPEATED_EVERY: u64 = 50;
 /// With fewer seeds than this, some faults may never be drawn.
 const SEEDS_FOR_EVERYTHING: u64 = 50;
-/// Each planted bug must be found within so many seeds.
+/// Each planted bug must be found within this many seeds.
 const SEEDS_FOR_A_BUG: u64 = 100;
 
 fn number(name: &str) -> Option<u64> {

@@ -9,15 +9,15 @@ pub enum DropReason {
     Oversize,
     /// Too short to hold a seal.
     Truncated,
-    /// Does not open with our key: garbage, another key, a flipped or missing byte.
+    /// Cannot be decrypted with our key: garbage, another key, or a flipped or missing byte.
     Unsealed,
-    /// Opens, but of a version that this program does not know.
+    /// Decrypts, but has a version that this program does not know.
     Version,
-    /// Opens, but its header is invalid, or the content is not a gossip message.
+    /// Decrypts, but its header is invalid, or the content is not a gossip message.
     Malformed,
-    /// Opens, but names another cluster.
+    /// Decrypts, but names another cluster.
     WrongCluster,
-    /// Sent by a clock too far ahead of ours.
+    /// The sender's clock is too far ahead of ours.
     Future,
     /// Sent too long ago by our clock.
     Stale,

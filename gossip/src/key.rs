@@ -27,7 +27,7 @@ impl GossipKey {
     }
 
     /// Derives the key of a datacenter from the cluster's secret by HKDF-SHA256 (RFC 5869). All nodes of the datacenter
-    /// get the same key; a datagram of another cluster or datacenter does not open.
+    /// get the same key; a datagram of another cluster or datacenter cannot be decrypted.
     pub fn derive(secret: &[u8; 32], cluster: ClusterId, datacenter: DatacenterId) -> Self {
         struct Length;
         impl KeyType for Length {
@@ -49,8 +49,8 @@ impl GossipKey {
     }
 }
 
-/// The keys of a datacenter while one replaces another: datagrams are sealed with the first, and opened with any.
-/// Clones share them.
+/// The keys of a datacenter during a key rotation. Datagrams are sealed with the first, and opened with any. Clones
+/// share them.
 #[derive(Debug, Clone)]
 pub struct GossipKeys(Arc<RwLock<(u64, Arc<[GossipKey]>)>>);
 
@@ -61,7 +61,7 @@ impl From<GossipKey> for GossipKeys {
 }
 
 impl GossipKeys {
-    /// From now on there are these keys.
+    /// Replaces all keys.
     pub fn replace(&self, first: GossipKey, others: impl IntoIterator<Item = GossipKey>) {
         let mut known = self.0.write();
         *known = (known.0 + 1, std::iter::once(first).chain(others).collect());

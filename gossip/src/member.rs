@@ -11,7 +11,7 @@ use tokio::sync::watch;
 pub const KEY_LENGTH_MAX: usize = 64;
 /// Longest value that a node may set, in bytes.
 pub const VALUE_LENGTH_MAX: usize = 1024;
-/// The most keys of a node. Its values are sent to every other node, so keep them small.
+/// Maximum number of keys per node. A node's values are sent to every other node, so keep them small.
 pub const KEYS_MAX: usize = 64;
 
 /// A node as gossip knows it, in its latest boot.
@@ -51,7 +51,7 @@ pub trait Membership: Send + Sync + 'static {
         self.members().into_iter().filter(|member| member.live).collect()
     }
 
-    /// Follows `members`: changes with each member that joins, leaves or publishes a new value.
+    /// Watches `members`. The value changes whenever a member joins, leaves or publishes a new value.
     fn watch(&self) -> watch::Receiver<Vec<Member>>;
 
     /// Publishes a value of this node; the others receive it within a few gossip intervals.
@@ -66,7 +66,7 @@ pub trait Membership: Send + Sync + 'static {
 pub(crate) struct OwnValues(BTreeMap<String, String>);
 
 impl OwnValues {
-    /// Whether anything changed.
+    /// Returns whether anything changed.
     pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<bool, ValueError> {
         if key.is_empty() || key.len() > KEY_LENGTH_MAX {
             let shown = key.chars().take(KEY_LENGTH_MAX).collect();

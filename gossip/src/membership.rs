@@ -35,8 +35,8 @@ const INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
 /// A datagram whose sender's clock differs from ours by more than this is dropped: either the clock is broken, or the
 /// datagram was captured and replayed.
 const CLOCK_DIFFERENCE_MS_MAX_DEFAULT: u64 = 60_000;
-/// A node counts as dead after this many times its mean time between heartbeats without one. High enough that a process
-/// that was paused for some seconds on a busy machine does not flap.
+/// A node counts as dead when no heartbeat arrives for this many times its mean heartbeat interval. The value is high
+/// enough that a process that was paused for some seconds on a busy machine does not flap.
 const DEAD_AFTER_MEAN_INTERVALS: f64 = 12.0;
 /// The number of heartbeats over which the mean is taken.
 const HEARTBEATS_KEPT: usize = 128;

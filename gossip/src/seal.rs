@@ -33,11 +33,11 @@ const OVERHEAD: usize = NONCE_LEN + HEADER_LENGTH + TAG_LENGTH;
 /// fragments anyway; a longer one is dropped before decryption.
 pub(crate) const DATAGRAM_SIZE_MAX: usize = 32 << 10;
 const PART_SIZE_MAX: usize = DATAGRAM_SIZE_MAX - OVERHEAD;
-/// The most parts of a message: chitchat's own limit is 65,507 bytes.
+/// Maximum number of parts of a message. chitchat's own limit is 65,507 bytes.
 const PARTS_MAX: u8 = 3;
 /// Largest message.
 pub(crate) const MESSAGE_SIZE_MAX: usize = PART_SIZE_MAX * PARTS_MAX as usize;
-/// The most senders whose windows are kept; beyond it the one that has been silent longest is forgotten.
+/// Maximum number of senders whose windows are kept. Beyond that, the sender that has been silent longest is evicted.
 const SENDERS_MAX: usize = 4096;
 
 /// A node in one of its boots, as named in its datagrams.
@@ -193,7 +193,7 @@ struct Pending {
 
 /// Opens the datagrams that this node receives.
 pub(crate) struct Opener {
-    /// Several while one key replaces another.
+    /// Holds several keys during a key rotation.
     aeads: Vec<LessSafeKey>,
     cluster: ClusterId,
     own: (DatacenterId, NodeId),
@@ -208,7 +208,7 @@ impl Opener {
         Self { aeads, cluster, own: own.id(), clock_difference_ms_max, senders, taken: 0 }
     }
 
-    /// Opens what is sealed with any of these keys from now on.
+    /// From now on, accepts datagrams that are sealed with any of these keys.
     pub(crate) fn use_keys(&mut self, keys: &[GossipKey]) {
         self.aeads = keys.iter().map(aead).collect();
     }
@@ -227,7 +227,7 @@ impl Opener {
         let (nonce, sealed) = datagram.split_at_mut(NONCE_LEN);
         let nonce = || Nonce::try_assume_unique_for_key(nonce).expect("twelve bytes are a nonce");
         let (last, others) = self.aeads.split_last().expect("there is a key");
-        // A failed attempt destroys the text, so that all keys but the last get a copy.
+        // A failed attempt destroys the ciphertext, so every key but the last is tried on a copy.
         let opens = |aead: &&LessSafeKey| aead.open_in_place(nonce(), Aad::empty(), &mut sealed.to_vec()).is_ok();
         let aead = others.iter().find(opens).unwrap_or(last);
         let plain = aead.open_in_place(nonce(), Aad::empty(), sealed).map_err(|_| DropReason::Unsealed)?;

@@ -1,8 +1,8 @@
 //! chitchat's transport over one UDP socket, with every datagram sealed.
 //!
-//! Invariants: neither `send` nor `recv` ever returns an error, because one from `recv` ends the gossip task
-//! permanently and one from `send` adds a log line each second while a peer is down; both count errors instead. The
-//! future of `recv` may be dropped without losing a datagram that was taken from the socket.
+//! Invariants: neither `send` nor `recv` ever returns an error. An error from `recv` would end the gossip task
+//! permanently, and an error from `send` would add a log line each second while a peer is down. Both count errors
+//! instead. The future of `recv` may be dropped without losing a datagram that was taken from the socket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ struct SealedSocket {
     socket: UdpSocket,
     sealer: Sealer,
     opener: Opener,
-    /// With the version that `sealer` and `opener` use.
+    /// The keys, and the version of them that `sealer` and `opener` use.
     keys: (GossipKeys, Option<u64>),
     clock: WallClock,
     counters: Arc<GossipCounters>,

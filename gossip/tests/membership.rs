@@ -124,7 +124,7 @@ async fn a_member_of_another_cluster_or_with_a_wrong_clock_is_ignored() {
 }
 
 /// Captures a datagram that a member really sent to our socket as its seed. The member has stopped since, so that any
-/// later datagram of it is a replay. Returns the socket too.
+/// later datagram from it is a replay. Returns the socket too.
 async fn capture(node: u32, boot_counter: u64) -> (UdpSocket, Vec<u8>) {
     let ear = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let from = start(config(node, boot_counter, &[ear.local_addr().unwrap()])).await;

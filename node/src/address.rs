@@ -70,7 +70,7 @@ impl Address {
         }
     }
 
-    /// The same for a client on this machine: an address bound on every interface is reached by loopback.
+    /// The address for a client on this machine. An address bound on every interface is reached by loopback.
     pub fn reachable(&self) -> Self {
         let host = match &self.host {
             Host::Ip(IpAddr::V4(ip)) if ip.is_unspecified() => Host::Ip(Ipv4Addr::LOCALHOST.into()),

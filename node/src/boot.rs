@@ -1,11 +1,11 @@
-//! A node's way into its datacenter: it takes part in no raft group before other disks have confirmed its boot (rule
-//! `intact-disks-confirm`).
+//! How a starting node joins its datacenter. It takes part in no raft group before other disks have confirmed its boot
+//! (rule `intact-disks-confirm`).
 //!
-//! Which disks are enough is `meridian_topology::awaited_confirmations`; what they remember is judged by `Identity`.
-//! Here is the waiting, and what this node responds to others that boot.
+//! `meridian_topology::awaited_confirmations` decides which disks are sufficient. `Identity` evaluates the boots that
+//! they have recorded. This module waits for the confirmations, and responds to other nodes that boot.
 //!
-//! If other datacenters remember this one and none of its disks is left, it is founded again (`one-founding-again`):
-//! `meridian_topology::judge_lost_disks` decides that, once every node has responded.
+//! If other datacenters remember this datacenter and none of its disks is left, it is founded again
+//! (`one-founding-again`): `meridian_topology::judge_lost_disks` decides that, once every node has responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -30,7 +30,7 @@ use crate::config::NodeConfig;
 use crate::identity::Identity;
 use crate::server::{JOIN_WAIT_MS_MAX, replication_config};
 
-/// The pause between two rounds of questions.
+/// The pause between two rounds of requests.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
 
 /// What to do when nodes do not come back.
@@ -41,17 +41,17 @@ const START_EMPTY: &str = "all disks of this datacenter that have responded are 
     lost, too, start these nodes with empty ones, and the datacenter gets its data back from the other datacenters";
 
 /// How long a node with an empty disk waits for a datacenter that can remember it, unless all have responded. After
-/// that it takes its datacenter for new, but only if `init` has said so (`founders-bootstrap`).
+/// that it assumes that its datacenter is new, but only if `init` has said so (`founders-bootstrap`).
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
 
-/// Lost nodes that come back together could otherwise take themselves for their datacenter, which goes on without them.
+/// Lost nodes that return together could otherwise act as their datacenter, which has continued without them.
 const REMOVED: &str = "the other nodes do not accept this one: it was removed from its datacenter, and can't come back; \
     its disk is left as it is";
 
 /// How long all other nodes must refuse this one before it gives up.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 
-/// This node's disk, as others that boot learn of it.
+/// The state of this node's disk, as reported to other nodes that boot.
 pub struct OwnDisk {
     datacenter: DatacenterId,
     store: Store,
@@ -59,12 +59,12 @@ pub struct OwnDisk {
     booting: Arc<Mutex<Booting>>,
 }
 
-/// What this node has learned since it started, and its control group has not committed.
+/// The state that this node has learned since it started, and that its control group has not committed.
 #[derive(Default)]
 struct Booting {
-    /// Of its datacenter.
+    /// The cluster map of this node's datacenter.
     map: Option<DatacenterMap>,
-    /// The incarnation under which it founds its datacenter again.
+    /// The incarnation under which this node founds its datacenter again.
     founding: Option<Incarnation>,
 }
 
@@ -85,7 +85,7 @@ impl OwnDisk {
         self.is_confirmed.store(true, Ordering::Relaxed);
     }
 
-    /// What the control rows say of the boots of others, also before the control group runs.
+    /// The boots of other nodes as recorded in the control rows. Available before the control group runs.
     pub fn memory(&self) -> BootMemory {
         let (own, store, is_confirmed) = (self.datacenter, self.store.clone(), Arc::clone(&self.is_confirmed));
         let booting = Arc::clone(&self.booting);
@@ -126,7 +126,7 @@ impl OwnDisk {
 
 /// A boot that other disks have confirmed.
 pub struct ConfirmedBoot {
-    /// The logs of the datacenter go on under a new incarnation.
+    /// The logs of the datacenter continue under a new incarnation.
     pub renewal: Option<Renewal>,
     /// Groups that are new here are joined, and never founded.
     pub has_groups: bool,
@@ -134,28 +134,29 @@ pub struct ConfirmedBoot {
 
 /// Whether a datacenter is founded again.
 enum Founding {
-    /// It is not, or it has been decided before.
+    /// The datacenter is not founded again, or that was decided earlier.
     No,
     /// All disks that have responded are empty.
     Awaits(BTreeSet<NodeId>),
     Again(RememberedBoot),
 }
 
-/// Judges a boot with an empty disk. `is_mapped`: a cluster map of its datacenter is known, so that it is not new.
+/// Evaluates a boot with an empty disk. `is_mapped`: a cluster map of the datacenter is known, so the datacenter is not
+/// new.
 fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding {
     if boot.disk != DiskState::Unused || reports.is_remembered_here {
         return Founding::No; // its datacenter has gone on without this disk
     }
     let begun = reports.foundings.values().copied().max();
     let remembered = match (reports.remembered, begun) {
-        // All nodes found it under the same incarnation, and none has had that before.
+        // All nodes found the datacenter under the same incarnation, which no node has used before.
         (Some(boot), begun) => {
             let last = boot.incarnation.max(reports.incarnation);
             let begun = begun.filter(|begun| *begun > boot.incarnation).map(|begun| Incarnation(begun.0 - 1));
             RememberedBoot { incarnation: begun.unwrap_or(last), ..boot }
         }
-        // This node had never reached another datacenter, or does not now. The others decide: if it took itself for
-        // new, these would take its disk for one that is left.
+        // This node never reached another datacenter, or does not reach one now. The other nodes decide. If this node
+        // assumed that the datacenter is new, they would mistake its disk for a surviving one.
         (None, _) if !is_mapped || !boot.nodes.contains(&boot.node) => return Founding::No,
         (None, Some(begun)) => RememberedBoot { boot_counter: 0, incarnation: Incarnation(begun.0.saturating_sub(1)) },
         (None, None) => {
@@ -177,7 +178,7 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
 }
 
 /// Calls the other nodes until enough of them have confirmed this boot. If another node has a newer cluster map, `map`
-/// and `config` take it over, and the nodes that it names are queried.
+/// and `config` adopt it, and the nodes that it names are queried.
 ///
 /// # Errors
 /// When the disk went back in time or was replaced; when too few nodes respond within `JOIN_WAIT_MS_MAX`.
@@ -229,7 +230,7 @@ pub async fn confirm(
             Founding::Again(remembered) if awaited.is_empty() => identity.found_again(remembered)?,
             Founding::Again(_) | Founding::Awaits(_) => None,
         };
-        // A node that was added takes part only in groups that there are.
+        // A node that was added takes part only in groups that already exist.
         let has_groups = map.is_committed() || !config.joins;
         let may_be_new = !is_alone || (may_found && began.elapsed() >= FIRST_CONTACT_WAIT);
         if !may_be_new && !may_found && !has_warned {
@@ -246,7 +247,7 @@ pub async fn confirm(
         let names = config.datacenter.nodes.iter().filter(|node| awaited.contains(&node.id));
         let names = names.map(|node| node.name.to_string()).collect::<Vec<_>>().join(", ");
         let advice = if is_lost { START_EMPTY } else { RESTART_GROUPS };
-        // One that was just added may not be known everywhere yet.
+        // A node that was just added may not be known everywhere yet.
         refused_since = refused_since.filter(|_| reports.refusals > 0 && reports.siblings.is_empty());
         if reports.refusals > 0 && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX {
             bail!(REMOVED);
@@ -266,7 +267,7 @@ pub async fn confirm(
     }
 }
 
-/// The datacenter has been founded: if this disk is lost, it must not be founded by this node alone.
+/// Called once the datacenter is founded. If this disk is lost later, this node must not found the datacenter alone.
 fn forget_founding(mark: &Path) {
     match std::fs::remove_file(mark) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -281,8 +282,8 @@ fn forget_founding(mark: &Path) {
 mod tests {
     use super::*;
 
-    /// What node 1 of three decides with an empty disk. `siblings`: their disks, and the incarnation under which they
-    /// found the datacenter again.
+    /// The decision of node 1 of three with an empty disk. `siblings`: the other nodes' disks, and the incarnation
+    /// under which they found the datacenter again.
     fn judge(
         remembered: Option<(u64, u32)>,
         last: u32,
@@ -325,7 +326,7 @@ mod tests {
         assert!(matches!(judge(Some((7, 2)), 2, true, &earlier), Founding::No), "the disk of node 2 is left");
     }
 
-    /// Otherwise the others would take its disk for one that is left, and refuse to start.
+    /// Otherwise the other nodes would mistake this node's disk for a surviving one, and refuse to start.
     #[test]
     fn a_node_that_nobody_remembers_does_not_take_its_lost_datacenter_for_new() {
         let empty = [(2, EMPTY, None), (3, EMPTY, None)];

@@ -10,7 +10,7 @@ use crate::cli::parse_duration;
 
 /// `mount -t meridian` runs a program with this name; it is a link to `meridian`.
 const HELPER: &str = "mount.meridian";
-/// Options of `mount` that mean nothing here.
+/// Options of `mount` that have no effect here.
 const IGNORED_OPTIONS: [&str; 14] = [
     "rw", "auto", "noauto", "user", "nouser", "users", "exec", "suid", "dev", "defaults", "_netdev", "nofail", "async",
     "relatime",
@@ -72,8 +72,8 @@ fn parse_octal(text: &str) -> Result<u32, String> {
     mask.ok_or_else(|| format!("{text:?}: write octal digits, such as 022"))
 }
 
-/// The command line of `meridian mount` for that of a mount helper: `mount.meridian SOURCE DIR [-sfnv] [-o OPTIONS]`.
-/// `None` if the program was not started as one.
+/// Converts the command line of a mount helper, `mount.meridian SOURCE DIR [-sfnv] [-o OPTIONS]`, to that of
+/// `meridian mount`. `None` if the program was not started as a mount helper.
 pub fn words_of_helper(words: &[OsString]) -> Option<Vec<OsString>> {
     let (program, rest) = words.split_first()?;
     if PathBuf::from(program).file_name() != Some(OsStr::new(HELPER)) {

@@ -40,7 +40,7 @@ pub struct UsageError(pub String);
 pub struct AdminClient {
     /// In the order in which they are tried; not empty.
     endpoints: Vec<String>,
-    /// The warning that an endpoint other than the first is used has been written.
+    /// Whether the warning about using an endpoint other than the first has been logged.
     fallback_logged: AtomicBool,
     credentials: Credentials,
     http: HttpClient,
@@ -63,13 +63,13 @@ impl AdminClient {
         Self::connect_among(connection, |_, datacenter| datacenter.name == name)
     }
 
-    /// `connect` to any datacenter but one, which may be gone.
+    /// `connect` to any datacenter except those in `names`, which may be lost.
     pub fn connect_beyond(connection: &ConnectionArgs, names: &[String]) -> Result<Self> {
         Self::connect_among(connection, |_, datacenter| !names.contains(&datacenter.name))
     }
 
-    /// `connect` for a change that depends on the datacenter, because node numbers are unique only within one: of a
-    /// ready file, only the nodes of the first datacenter are tried.
+    /// `connect` for a change that depends on the datacenter, because node numbers are unique only within a datacenter.
+    /// With a ready file, only the nodes of the first datacenter are tried.
     pub fn connect_to_first(connection: &ConnectionArgs) -> Result<Self> {
         Self::connect_among(connection, |place, _| place == 0)
     }
@@ -169,7 +169,7 @@ impl AdminClient {
     }
 
     /// `post` of a request whose response is sealed under the secret key that signs it, because it has secrets.
-    /// `context` is what it was sealed for.
+    /// `context` is the context with which the response was sealed.
     pub async fn post_sealed<T: DeserializeOwned>(
         &self,
         path: &str,

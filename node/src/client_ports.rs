@@ -19,7 +19,7 @@ pub struct ClientPorts {
     pub rest: Arc<ListenerCounts>,
     pub access: Option<Arc<AccessLog>>,
     pub key_limits: Arc<KeyLimits>,
-    /// Requests whose senders are not known yet.
+    /// Slots for requests that are not authenticated yet.
     pub unauthenticated: Arc<Places>,
 }
 

@@ -1,10 +1,11 @@
-//! The datacenters of the cluster and their nodes as this node knows them: by the rows of the catalog and the committed
-//! cluster maps, and before there are any by `node.toml`.
+//! The datacenters of the cluster and their nodes, as this node knows them. They come from the rows of the catalog and
+//! the committed cluster maps, or from `node.toml` until those exist.
 //!
-//! `node.toml` stays in force for what only it can know: this node's own addresses, and those at which this node
-//! reaches the nodes that it names, which may be a proxy's.
+//! `node.toml` remains authoritative for the addresses that only it can define: this node's own addresses, and the
+//! addresses at which this node reaches the nodes that the file lists. Those may belong to a proxy.
 //!
-//! Invariants: a map is replaced only by a newer one; a datacenter that was forgotten does not come back; this node is always among the nodes of its datacenter.
+//! Invariants: a map is replaced only by a newer one; a datacenter that was forgotten does not come back; this node is
+//! always among the nodes of its datacenter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,18 +27,18 @@ use crate::config::{Datacenter, Member, NodeConfig};
 pub struct ClusterMap {
     own: DatacenterId,
     node: Member,
-    /// All datacenters as `node.toml` names them, the own one first.
+    /// All datacenters as `node.toml` names them, the local one first.
     configured: Vec<Datacenter>,
     partitions: u16,
-    /// This node was added to a running datacenter, and its configuration names no founder that it is.
+    /// This node was added to a running datacenter, so it is not one of the founders in its configuration.
     joins: bool,
     maps: BTreeMap<DatacenterId, DatacenterMap>,
-    /// What the catalog says of the datacenters; one without a row is as it was configured.
+    /// The catalog's rows of the datacenters. A datacenter without a row keeps its configured state.
     rows: BTreeMap<DatacenterId, DatacenterRow>,
 }
 
 impl ClusterMap {
-    /// What the configuration and the control rows on this node's disk say.
+    /// Builds the map from the configuration and the control rows on this node's disk.
     ///
     /// # Errors
     /// When the rows can't be read.
@@ -45,7 +46,7 @@ impl ClusterMap {
         let configured = std::iter::once(&config.datacenter).chain(&config.others).cloned().collect();
         let maps = cluster_maps(&store.view(GroupId::CONTROL))?;
         let (own, node, partitions) = (config.datacenter.id, config.member.clone(), config.partitions);
-        // The catalog's rows are read as they were at the last stop; what was committed since follows.
+        // The catalog's rows are read as they were at the last stop. Later commits are applied afterwards.
         let rows = queries::datacenters(&store.view(GroupId::CATALOG)).unwrap_or_else(|error| {
             tracing::error!(%error, "the rows of the datacenters can't be read; the configured ones are used");
             Vec::new()
@@ -54,7 +55,7 @@ impl ClusterMap {
         Ok(Self { own, node, configured, partitions, joins: config.joins, maps, rows })
     }
 
-    /// Takes the catalog's rows of the datacenters. Returns whether any is new.
+    /// Adopts the catalog's rows of the datacenters. Returns whether any is new.
     pub fn learn_datacenters(&mut self, rows: impl IntoIterator<Item = DatacenterRow>) -> bool {
         let mut is_new = false;
         for row in rows {
@@ -75,7 +76,7 @@ impl ClusterMap {
         u8::try_from(self.rows.values().filter(|row| !is_present(row)).count()).unwrap_or(u8::MAX)
     }
 
-    /// Takes the maps that are newer. Returns whether any was.
+    /// Adopts the maps that are newer. Returns whether any was.
     pub fn learn(&mut self, maps: impl IntoIterator<Item = DatacenterMap>) -> bool {
         let mut is_new = false;
         for map in maps {
@@ -87,7 +88,7 @@ impl ClusterMap {
         is_new
     }
 
-    /// Of the known map of a datacenter; 0 for none.
+    /// The version of the known map of a datacenter; 0 if none is known.
     pub fn version(&self, datacenter: DatacenterId) -> u64 {
         self.maps.get(&datacenter).map_or(0, |map| map.version)
     }
@@ -102,8 +103,8 @@ impl ClusterMap {
         self.maps.contains_key(&self.own)
     }
 
-    /// All datacenters with their present nodes, the own one first. Forgotten ones are missing, but for the own one: it
-    /// learns that from the others.
+    /// All datacenters with their current nodes, the local one first. Forgotten datacenters are omitted, except for the
+    /// local one, which learns from the others that it was forgotten.
     pub fn datacenters(&self) -> Vec<Datacenter> {
         let (own, others) = self.configured.split_first().expect("the own datacenter is configured");
         let is_configured = |row: &&DatacenterRow| self.configured.iter().any(|known| known.id == row.id);
@@ -132,7 +133,7 @@ impl ClusterMap {
         Datacenter { nodes, ..configured.clone() }
     }
 
-    /// Lets `config` name the present nodes.
+    /// Updates `config` with the current nodes.
     pub fn apply_to(&self, config: &mut NodeConfig) {
         let mut datacenters = self.datacenters().into_iter();
         config.datacenter = datacenters.next().expect("the own datacenter is configured");
@@ -155,7 +156,7 @@ impl ClusterMap {
         }
     }
 
-    /// The nodes whose disks may remember something: all that have started once.
+    /// The nodes whose disks may hold state: all nodes that have started at least once.
     pub fn started(&self) -> BTreeSet<NodeId> {
         match self.maps.get(&self.own) {
             Some(map) => map.present().filter(|node| node.state != NodeState::Joining).map(|node| node.id).collect(),
@@ -163,16 +164,16 @@ impl ClusterMap {
         }
     }
 
-    /// The own datacenter without this node, if it was added later.
+    /// The local datacenter, without this node if the node was added later.
     fn founders(&self) -> Datacenter {
         let mut datacenter = self.configured[0].clone();
         datacenter.nodes.retain(|node| !self.joins || node.id != self.node.id);
         datacenter
     }
 
-    /// The map that the control group commits if it has none: what the configuration says of this datacenter. If that is
-    /// founded again, it is the map that others remember, with a version above all that they can have received. A node
-    /// that was added later has none.
+    /// The map that the control group commits if it has none. It is built from the configuration of this datacenter. If
+    /// the datacenter is founded again, it is the map that the other datacenters remember, with a version higher than
+    /// any that they can have received. A node that was added later has no such map.
     pub fn first(&self) -> Option<DatacenterMap> {
         let again = self.own().map(|map| DatacenterMap { version: map.version + MAP_VERSIONS_SKIPPED, ..map.clone() });
         again.or_else(|| self.configured_map())
@@ -236,8 +237,8 @@ impl ClusterMap {
         self.accepted().into_iter().flat_map(of).collect()
     }
 
-    /// The datacenters whose nodes may call this one and get secrets, the own one first: all but those that were given
-    /// up. Strangers may have their disks.
+    /// The datacenters whose nodes may call this node and receive secrets, the local one first. Datacenters that were
+    /// given up are excluded, because third parties may have their disks.
     pub fn accepted(&self) -> Vec<Datacenter> {
         let is_accepted = |other: &Datacenter| other.id == self.own || self.state_of(other.id).is_accepted();
         self.datacenters().into_iter().filter(is_accepted).collect()
@@ -268,7 +269,7 @@ fn first_nodes(row: &DatacenterRow) -> Option<Datacenter> {
     }
 }
 
-/// How a node registers itself.
+/// The information with which a node registers itself.
 pub fn node_info(member: &Member) -> NodeInfo {
     NodeInfo {
         name: member.name.clone(),

@@ -30,7 +30,7 @@ const DAY_SECONDS: u64 = 24 * 3600;
 const BUCKET_LOGS_SECONDS: u64 = 300;
 const LOG_RETAIN_BYTES: u64 = 64 << 30;
 const VERIFY_DAYS: u64 = 30;
-/// Clients and proxies wait for the head of a response for 30 s at least.
+/// Clients and proxies wait at least 30 s for the head of a response.
 const KEEP_ALIVE_MS: u64 = 5000;
 const KEEP_ALIVE_MS_MAX: u64 = 60_000;
 
@@ -48,11 +48,11 @@ pub(crate) fn field(field: impl Into<String>, problem: impl Into<String>, advice
     ConfigError::Field { field: field.into(), problem: problem.into(), advice: advice.into() }
 }
 
-/// `node.toml` as it stands in the file.
+/// `node.toml` as it is written in the file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeFile {
-    /// The format of this file.
+    /// The format version of this file.
     pub version: u32,
     pub cluster: ClusterSection,
     pub node: NodeSection,
@@ -85,7 +85,7 @@ pub struct NodeFile {
     #[serde(rename = "webhook", default, skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookSection>,
     /// All datacenters with their nodes, this one included. Addresses of other datacenters' nodes may be those
-    /// of a proxy that stands between.
+    /// of an intermediate proxy.
     #[serde(rename = "datacenter")]
     pub datacenters: Vec<DatacenterSection>,
 }
@@ -117,13 +117,13 @@ pub struct NodeSection {
     /// The node was added to a running datacenter (`meridian node add`), and never founds one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joins: bool,
-    /// The node's datacenter was added to a running cluster (`meridian dc add`): it copies what the others have before
-    /// it serves.
+    /// The node's datacenter was added to a running cluster (`meridian dc add`): it copies the other datacenters' data
+    /// before it serves clients.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub datacenter_joins: bool,
 }
 
-/// Limits of one node, in MiB or in pieces.
+/// Limits of one node, in MiB or as counts.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsSection {
@@ -137,9 +137,9 @@ pub struct LimitsSection {
     pub s3_connections_max: usize,
     /// TLS handshakes in progress at each port for clients.
     pub handshakes_max: usize,
-    /// Requests of one access key at once, at both ports for clients together; 0 for as many as come.
+    /// Concurrent requests of one access key, at both client ports together; 0 for no limit.
     pub requests_per_key_max: usize,
-    /// Size at which a volume is sealed and another one taken.
+    /// Size at which a volume is sealed and another one is used.
     pub volume_size_mib: u64,
 }
 
@@ -160,25 +160,25 @@ impl Default for LimitsSection {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimingSection {
-    /// A remote stamp further ahead is held, and a local clock further off refuses writes.
+    /// A remote stamp that is further ahead is held back. A node whose clock is further off refuses writes.
     pub clock_skew_ms_max: u64,
     pub raft_heartbeat_ms: u64,
     pub raft_election_ms_min: u64,
     pub raft_election_ms_max: u64,
     pub gossip_interval_ms: u64,
-    /// A datacenter further behind than this is shown with a warning, further than the second as critical.
+    /// A datacenter that lags more than this is shown with a warning. Beyond the next limit, it is shown as critical.
     pub lag_warn_ms: u64,
     pub lag_critical_ms: u64,
-    /// A node that is silent for so long has its duties for new data given to others.
+    /// After a node has been silent this long, other nodes take over its duties for new data.
     pub silent_after_ms: u64,
-    /// A node that is silent for so long has its data copied to others.
+    /// After a node has been silent this long, its data is copied to other nodes.
     pub repair_after_ms: u64,
-    /// A write that takes longer fails. What failed writes leave on the disks is deleted after this time.
+    /// A write that takes longer fails. Data that failed writes leave on the disks is deleted after this time.
     pub write_ms_max: u64,
-    /// Each node reads all of its volumes again within so many days, to find damage.
+    /// Each node reads all of its volumes again within this many days, to find damage.
     #[serde(skip_serializing_if = "is_verify_days_default")]
     pub verify_days: u64,
-    /// How long a request with `x-meridian-after` waits for what its session has seen elsewhere.
+    /// How long a request with `x-meridian-after` waits for the writes that its session has seen elsewhere.
     pub session_wait_ms: u64,
     /// How long a request with `x-meridian-ack: remote` waits for the confirmation of other datacenters.
     pub remote_ack_wait_ms: u64,
@@ -193,7 +193,7 @@ impl Default for TimingSection {
     fn default() -> Self {
         Self {
             clock_skew_ms_max: limits::CLOCK_SKEW_MS_MAX_DEFAULT,
-            // A leader that is gone is missed after at most 1100 + 1100 ms: writes go on within 3 s.
+            // A failed leader is detected after at most 1100 + 1100 ms, so writes resume within 3 s.
             raft_heartbeat_ms: 300,
             raft_election_ms_min: 700,
             raft_election_ms_max: 1100,
@@ -217,11 +217,11 @@ fn is_verify_days_default(days: &u64) -> bool {
     *days == VERIFY_DAYS
 }
 
-/// What this node takes from each other datacenter.
+/// Limits on the data that this node receives from each other datacenter.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReplicationSection {
-    /// Bytes a second of both lanes from each other datacenter; none for as many as come.
+    /// Bytes per second from each other datacenter, for both lanes together; none for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_bytes_per_second_max: Option<u64>,
 }
@@ -230,7 +230,7 @@ pub struct ReplicationSection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogSection {
-    /// The log that a datacenter keeps for others is cut at this size while one of them is away.
+    /// The log that a datacenter keeps for others is trimmed at this size while one of them is unreachable.
     pub retain_bytes: u64,
 }
 
@@ -266,9 +266,10 @@ impl Default for LifecycleSection {
 pub struct S3Section {
     /// Domains whose subdomains are bucket names (virtual-host style), without ports.
     pub domains: Vec<String>,
-    /// How long lines of requests wait before they are written into the buckets that their owners named for logs.
+    /// How long request log lines are buffered before they are written to the log buckets that bucket owners
+    /// configured.
     pub bucket_logs_seconds: u64,
-    /// Takes requests, presigned URLs and forms that are signed with Signature Version 2.
+    /// Accepts requests, presigned URLs and forms that are signed with Signature Version 2.
     pub signature_v2: bool,
     /// How long a copy or a CompleteMultipartUpload may work before its response begins, and how often a space follows
     /// then.
@@ -292,7 +293,7 @@ impl Default for S3Section {
 pub struct RestSection {
     /// Who may write blobs.
     pub blob_auth: BlobAuthSetting,
-    /// Whether `/metrics` names buckets and their owners. Everybody who reaches the port can read it.
+    /// Whether `/metrics` names buckets and their owners. Every client that reaches the port can read it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub bucket_metrics: bool,
 }
@@ -311,11 +312,11 @@ pub enum BlobAuthSetting {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientTlsSection {
-    /// The server's certificate and those between it and its CA, in PEM form; relative to this file.
+    /// The server's certificate and the intermediate certificates, in PEM form; relative to this file.
     pub certificate: PathBuf,
     /// Its private key in PEM form, readable by its owner only; relative to this file.
     pub key: PathBuf,
-    /// Clients that request a name (SNI) get the first of these that is valid for it.
+    /// Clients that request a name (SNI) get the first of these certificates that is valid for that name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub further: Vec<ClientIdentitySection>,
 }
@@ -344,7 +345,7 @@ impl ClientTlsSection {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessLogSection {
-    /// Appended to, and made anew when it was renamed; relative to this file.
+    /// The log file, relative to this file. It is appended to, and created again if it was renamed.
     pub file: PathBuf,
 }
 
@@ -352,12 +353,13 @@ pub struct AccessLogSection {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EncryptionSection {
-    /// The list of named keys that `meridian kms` keeps; relative to this file. Without one there is the store's own
-    /// key.
+    /// The list of named keys that `meridian kms` keeps; relative to this file. Without a list, only the store's own
+    /// key exists.
     pub keys: PathBuf,
-    /// Take keys of customers (SSE-C) over plain HTTP: only where nothing listens between clients and this node.
+    /// Accept customer keys (SSE-C) over plain HTTP. Use only if traffic between clients and this node can't be
+    /// intercepted.
     pub customer_keys_over_http: bool,
-    /// Add a key to the list when it is first named; `meridian dev` does.
+    /// Add a key to the list when a client first names it. `meridian dev` sets this.
     #[serde(skip)]
     pub make_keys: bool,
 }
@@ -477,10 +479,10 @@ impl Secrets {
         Ok(key)
     }
 
-    /// What seals secret keys and tokens.
+    /// The key that seals secret keys and tokens.
     ///
     /// # Errors
-    /// When it is no key.
+    /// If `cluster_key` is not a valid key.
     pub fn cluster_key_sealer(&self) -> Result<ClusterKey, ConfigError> {
         ClusterKey::from_hex(&self.cluster_key)
             .map_err(|_| field("cluster_key", "is not 64 hex digits", "take it from another node of the cluster"))

@@ -122,7 +122,7 @@ fn open_or_create(args: &DevArgs, directory: &Path) -> Result<ReadyFile> {
         wan_address: None,
         public_address: None,
         limits: LimitsSection::default(),
-        // It binds to loopback, and the cookie of a fid is a secret.
+        // The cluster binds to loopback, and the cookie of a fid is a secret.
         rest: RestSection { blob_auth: BlobAuthSetting::Open, bucket_metrics: true },
         tls: args.tls,
     };

@@ -1,7 +1,7 @@
 //! Watches the free space on this node's disk, and announces it to the other nodes by gossip. Placement uses it.
 //!
-//! Gossip is only a hint: with an old figure placement chooses worse, and a write that does not fit fails (ENOSPC ends
-//! a volume).
+//! Gossip is only a hint. With a stale value, placement makes worse choices, and a write that does not fit fails
+//! (ENOSPC ends a volume).
 //!
 //! Invariant: a figure is rounded down, so that writes do not cause permanent gossip.
 
@@ -57,7 +57,7 @@ pub async fn watch(room: Arc<DiskRoom>) {
     }
 }
 
-/// What a node whose disk is full can't do, as far as it concerns metadata.
+/// The metadata operations that a node can't perform because its disk is full.
 pub fn missing_for_metadata(room: Room) -> Option<&'static str> {
     match room {
         Room::Metadata => None,

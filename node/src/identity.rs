@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 /// The directory of the metadata store.
 pub const METADATA: &str = "meta";
-/// There from the decision to found the datacenter again until its groups have committed that.
+/// This file exists from the decision to found the datacenter again until its groups have committed that decision.
 const FOUNDS_AGAIN: &str = "founding-again";
 
 const IDENTITY_VERSION: u8 = 2;
@@ -72,7 +72,7 @@ fn with_advice(error: &io::Error) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     pub partitions: u16,
-    /// The nodes of this datacenter with their racks; none once the cluster map has others.
+    /// The nodes of this datacenter with their racks; empty once the cluster map has different nodes.
     pub nodes: BTreeMap<NodeId, String>,
 }
 
@@ -120,8 +120,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Claims `directory` for this node and counts the boot. An unused one stays unused until `confirm`: a node whose
-    /// disk was replaced has no history here, however often it is started.
+    /// Claims `directory` for this node and counts the boot. An unused directory stays unused until `confirm`, so a
+    /// node whose disk was replaced has no history here, however often it is started.
     ///
     /// # Errors
     /// Names the owner of the directory, the process that uses it, or the part of `layout` that can't be changed.
@@ -198,9 +198,9 @@ impl Identity {
         self.stored.boot_counter
     }
 
-    /// Compares this boot with what others have recorded. A node that is the only one of its datacenter continues under
-    /// a new incarnation of its logs, which is returned, also if an earlier start did not finish that: the decision is
-    /// durable first.
+    /// Compares this boot with the boots that other nodes have recorded. A node that is the only one of its datacenter
+    /// continues under a new incarnation of its logs. The decision is made durable first, so the incarnation is also
+    /// returned if an earlier start did not finish the renewal.
     ///
     /// # Errors
     /// `WentBack` or `Replaced` if the datacenter has several `nodes`: the others may have relied on state that this
@@ -228,11 +228,12 @@ impl Identity {
         self.stored.renewal.map(renewal)
     }
 
-    /// All disks of this datacenter were lost: its groups are founded again, under a new incarnation of its logs. That
-    /// is durable here first, and an interrupted start continues it.
+    /// Records that all disks of this datacenter were lost, and that its groups are founded again under a new
+    /// incarnation of its logs. The decision is made durable here first, so the next start continues an interrupted
+    /// founding.
     ///
     /// # Errors
-    /// When it can't be written.
+    /// If the decision can't be written.
     pub fn found_again(&mut self, remembered: RememberedBoot) -> Result<Option<Renewal>, IdentityError> {
         let incarnation = Incarnation(remembered.incarnation.0 + 1);
         tracing::error!(%incarnation, "all disks of this datacenter are empty, and other datacenters remember it: it \
@@ -245,7 +246,8 @@ impl Identity {
         Ok(self.renewal())
     }
 
-    /// The groups of the datacenter are founded by this start or an earlier one, whatever others remember of older ones.
+    /// Whether this start or an earlier one founds the groups of the datacenter, even if other nodes remember older
+    /// groups.
     pub fn founds_again(&self) -> bool {
         self.founds_again
     }
@@ -255,11 +257,11 @@ impl Identity {
         self.stored.renewal.filter(|_| self.founds_again)
     }
 
-    /// Others have recorded a later boot of this node than its disk: from the next start on at the latest, its logs
-    /// continue under a new incarnation, which is durable here first.
+    /// Called when other nodes have recorded a later boot of this node than its disk has. From the next start at the
+    /// latest, its logs continue under a new incarnation, which is made durable here first.
     ///
     /// # Errors
-    /// When that can't be written.
+    /// If the record can't be written.
     pub fn went_back(&mut self, remembered: RememberedBoot) -> Result<(), IdentityError> {
         let (boot_counter, remembered_boot_counter) = (self.stored.boot_counter, remembered.boot_counter);
         let incarnation = Incarnation(remembered.incarnation.0.max(self.stored.renewal.map_or(0, |to| to.0)) + 1);
@@ -271,12 +273,12 @@ impl Identity {
         self.write()
     }
 
-    /// The cluster map has these nodes. Once they differ from those that the datacenter was made of, only the map
-    /// counts, whatever is configured. Until then the record stays as it is, because an older release would refuse an
-    /// empty one for a wrong reason.
+    /// Records the nodes of the cluster map. Once they differ from the datacenter's original nodes, only the map
+    /// counts, whatever is configured. Until then the record is not changed, because an older release would refuse an
+    /// empty record for the wrong reason.
     ///
     /// # Errors
-    /// When that can't be written.
+    /// If the record can't be written.
     pub fn follow_map(&mut self, nodes: &BTreeMap<NodeId, String>) -> Result<(), IdentityError> {
         if self.layout.nodes.is_empty() || self.layout.nodes == *nodes {
             return Ok(());
@@ -285,7 +287,7 @@ impl Identity {
         self.write()
     }
 
-    /// Volumes and logs are renewed.
+    /// Records that volumes and logs have been renewed.
     ///
     /// # Errors
     /// If that can't be written; the next start renews them again, which is harmless.

@@ -9,7 +9,7 @@
 //! client-tls/{cert.pem,key.pem}; until the first start new-datacenter
 //! ```
 //!
-//! Invariants: nothing that exists is overwritten; every file and directory is its owner's alone.
+//! Invariants: nothing that exists is overwritten; every file and directory is accessible only to its owner.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -33,14 +33,14 @@ use crate::pki::Authority;
 /// Ports of one datacenter: node j of datacenter i starts at `port_base + 100 * i + 10 * j`.
 pub const DATACENTER_PORTS: u16 = 100;
 pub const NODE_PORTS: u16 = 10;
-/// Most nodes whose ports fit into a datacenter's hundred.
+/// Maximum number of nodes whose ports fit into the 100 ports of a datacenter.
 pub const NODES_MAX: u16 = DATACENTER_PORTS / NODE_PORTS;
 pub const DATACENTERS_MAX: u16 = 26;
 
 /// For readers of the file.
 const FOUNDING_TEXT: &[u8] = b"The node deletes this file when it has started. Do not restore it with a lost disk.\n";
 
-/// What a cluster is made from.
+/// The parameters of a new cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterPlan {
     pub directory: PathBuf,
@@ -72,7 +72,7 @@ pub struct ReadyFile {
     pub datacenters: Vec<ReadyDatacenter>,
     pub access_key: String,
     pub secret_key: String,
-    /// The certificate of the CA that the endpoints' own are checked by, where these are `https`.
+    /// The certificate of the CA that verifies the endpoints' certificates, if the endpoints use `https`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_pem: Option<String>,
 }
@@ -104,7 +104,7 @@ pub fn node_files(directory: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// # Errors
-/// `UsageError` when there is none, or something else.
+/// `UsageError` if the file does not exist or is not a ready file.
 pub fn read_ready(path: &Path) -> Result<ReadyFile> {
     let refused = |problem: String| {
         let advice = "`meridian init` and `meridian dev` write ready.json";
@@ -114,7 +114,7 @@ pub fn read_ready(path: &Path) -> Result<ReadyFile> {
     Ok(serde_json::from_str(&text).map_err(|error| refused(format!("is no ready file: {error}")))?)
 }
 
-/// Writes a file whole or not at all. A new one is readable by the owner of its directory alone.
+/// Writes a file atomically. A new file is readable only by the owner of its directory.
 #[allow(clippy::disallowed_methods, reason = "the file belongs to a command, not to a running node")]
 pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
     // The parent of a bare file name is the empty path, which can't be opened.
@@ -199,9 +199,9 @@ impl ClusterPlan {
         Ok(code)
     }
 
-    /// The default replica code of the cluster: a copy in every datacenter, and a second one in the own. Three nodes in
-    /// two racks get the second one only where there is no other datacenter, because the loss of one node would stop
-    /// their writes.
+    /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the local one. Three
+    /// nodes in two racks get the second copy only if there is no other datacenter, because the loss of one node would
+    /// stop their writes.
     pub fn code(&self) -> ReplicaCode {
         self.code.unwrap_or_else(|| {
             let with_second = ReplicaCode::for_shape(self.datacenters as u8, self.nodes, self.racks);
@@ -210,7 +210,7 @@ impl ClusterPlan {
         })
     }
 
-    /// Whether a datacenter takes writes after the loss of any one of its nodes.
+    /// Whether a datacenter accepts writes after the loss of any one of its nodes.
     fn writes_without_any_node(&self, code: ReplicaCode) -> bool {
         let Ok(first) = DatacenterId::new(1) else { return false };
         let is_met = |lost| {
@@ -269,7 +269,7 @@ impl ClusterPlan {
         Ok(DatacenterSection { id: index as u8 + 1, name, nodes })
     }
 
-    /// The nodes of a datacenter as those see them that reach them at `host`.
+    /// The nodes of a datacenter, as seen by peers that reach them at `host`.
     fn members(&self, datacenter: u16, host: &str) -> Result<Vec<MemberSection>> {
         (0..self.nodes)
             .map(|node| {
@@ -327,7 +327,8 @@ impl ClusterPlan {
         let outside = (0..self.datacenters).map(|index| self.datacenter(index, self.wan_address()));
         let outside: Vec<DatacenterSection> = outside.collect::<Result<_>>()?;
         for (index, datacenter) in inside.iter().enumerate() {
-            // As this datacenter's nodes see the cluster: themselves from inside, the others over the WAN.
+            // As this datacenter's nodes see the cluster: each other at their internal addresses, other datacenters
+            // over the WAN.
             let mut seen = outside.clone();
             seen[index] = datacenter.clone();
             for node in &datacenter.nodes {
@@ -335,7 +336,7 @@ impl ClusterPlan {
             }
         }
         let ready = self.ready_file(&inside, &secrets, authority.certificate_pem())?;
-        // Written last: its presence says that the cluster is whole.
+        // Written last: its presence shows that the cluster directory is complete.
         write_atomically(&directory.join("ready.json"), &serde_json::to_vec_pretty(&ready)?)?;
         Ok(ready)
     }
@@ -387,7 +388,7 @@ impl ClusterPlan {
         write_atomically(&home.join("node.toml"), toml::to_string(&file)?.as_bytes())
     }
 
-    /// A certificate for the ports for clients, in every name that these may know the node by.
+    /// Writes a certificate for the client ports that is valid for every name by which clients may know the node.
     fn write_client_tls(
         &self,
         authority: &Authority,
@@ -431,7 +432,7 @@ impl ClusterPlan {
     }
 }
 
-/// Writes a certificate for the ports for clients of the node in `home`, which clients know by `names`.
+/// Writes a certificate for the client ports of the node in `home`, which clients know by `names`.
 pub fn write_client_certificate(
     authority: &Authority,
     home: &Path,

@@ -61,7 +61,7 @@ impl KeyList {
     /// Reads a list; a missing one is empty.
     ///
     /// # Errors
-    /// If it can't be read, or is of a newer version.
+    /// If the list can't be read, or has a newer format version.
     pub fn load(path: &Path) -> Result<Self> {
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
@@ -84,7 +84,7 @@ impl KeyList {
     /// Changes a list under a lock, so that changes of other processes are not lost.
     ///
     /// # Errors
-    /// Those of `load`, of writing, and of `change`, after which nothing is written.
+    /// The errors of `load`, of writing, and of `change`. After an error of `change`, nothing is written.
     pub fn update<T>(path: &Path, change: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let lock_path = path.with_extension("lock");
         let lock = std::fs::File::create(&lock_path).with_context(|| format!("create {}", lock_path.display()))?;

@@ -1,4 +1,4 @@
-//! Channels to the other nodes of the own datacenter, for raft. Those to other datacenters belong to the
+//! Channels to the other nodes of the local datacenter, for raft. Channels to other datacenters belong to the
 //! replication driver.
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::config::Datacenter;
 /// Where a node is reached, and the name in its certificate.
 type Target = (String, String);
 
-/// One lazy channel a node.
+/// One lazy channel per node.
 pub struct DatacenterLinks {
     own: NodeId,
     identity: Identity,
@@ -29,10 +29,10 @@ impl DatacenterLinks {
         Self { own, identity, timings, channels: RwLock::default() }
     }
 
-    /// From now on the datacenter has these nodes. Channels to nodes that stay are kept.
+    /// Sets the nodes of the datacenter. Channels to nodes that remain are kept.
     ///
     /// # Errors
-    /// An address or a name is not valid: nothing changes.
+    /// If an address or a name is not valid. Nothing changes in that case.
     pub fn set(&self, datacenter: &Datacenter) -> Result<()> {
         let mut known = self.channels.read().clone();
         let others = datacenter.nodes.iter().filter(|node| node.id != self.own);

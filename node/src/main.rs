@@ -84,7 +84,7 @@ fn main() -> ExitCode {
 }
 
 /// Where the system uses huge pages by default, each arena of the allocator occupies megabytes of which it uses a few
-/// pages (ADR 0079). If they can't be disabled, nothing else changes.
+/// pages (ADR 0079). If huge pages can't be disabled, nothing else changes.
 fn without_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }

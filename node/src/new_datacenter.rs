@@ -1,11 +1,11 @@
-//! The directories of the nodes of a datacenter that is added to a running cluster: what `meridian init` writes for the
+//! Writes the node directories of a datacenter that is added to a running cluster, as `meridian init` does for the
 //! first datacenters.
 //!
-//! They are written beside the CA's key. Settings and secrets are those of another node of the cluster; the nodes of
-//! the other datacenters are those that the cluster names.
+//! The directories are written beside the CA's key. Settings and secrets are copied from another node of the cluster.
+//! The nodes of the other datacenters are those that the cluster reports.
 //!
-//! Invariants: nothing that exists is overwritten, but for `ready.json`, which names the new datacenter too; every file
-//! is its owner's alone.
+//! Invariants: nothing that exists is overwritten, except `ready.json`, to which the new datacenter is added; every
+//! file is accessible only to its owner.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use crate::init::{
 };
 use crate::new_node::{ModelNode, load_authority, member, write_client_tls, write_identity};
 
-/// The shape of a new datacenter; what is not given follows from the others.
+/// The shape of a new datacenter. Missing values are derived from the other datacenters.
 #[derive(Debug, Clone)]
 pub struct DatacenterPlan {
     pub name: String,
@@ -44,7 +44,7 @@ pub struct ClusterFiles {
 
 impl ClusterFiles {
     /// # Errors
-    /// `UsageError` when it is no cluster directory with a CA key.
+    /// `UsageError` if `path` is not a cluster directory with a CA key.
     pub fn open(path: &Path) -> Result<Self> {
         let ready = read_ready(&path.join("ready.json"))?;
         let settings = ModelNode::find(path, &ready, None)?;
@@ -59,8 +59,8 @@ impl ClusterFiles {
         self.path.join(datacenter).join(node)
     }
 
-    /// The nodes of the new datacenter with their addresses. Without others given they get the host that all nodes
-    /// share, and the ports behind theirs.
+    /// The nodes of the new datacenter with their addresses. By default they get the host that all nodes share, and the
+    /// ports after those of the existing nodes.
     ///
     /// # Errors
     /// `UsageError` when the plan can't be met, or the directory of a node exists.
@@ -183,7 +183,7 @@ fn members(nodes: &[NodeEntry], section: fn(&NodeEntry) -> Result<MemberSection>
     nodes.iter().map(section).collect()
 }
 
-/// A node as those of other datacenters reach it.
+/// A node with the addresses at which other datacenters reach it.
 fn member_outside(node: &NodeEntry) -> Result<MemberSection> {
     Ok(MemberSection { grpc: node.grpc_outside.parse()?, bulk: node.bulk_outside.parse()?, ..member(node)? })
 }

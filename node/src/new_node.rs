@@ -1,10 +1,10 @@
-//! The directory of a node that is added to a running cluster: what `meridian init` writes for the first nodes.
+//! Writes the directory of a node that is added to a running cluster, as `meridian init` does for the first nodes.
 //!
-//! It is written beside the CA's key. Settings and secrets are those of another node of the cluster; the nodes of the
-//! datacenter are those that the cluster names.
+//! The directory is written beside the CA's key. Settings and secrets are copied from another node of the cluster. The
+//! nodes of the datacenter are those that the cluster reports.
 //!
-//! Invariants: nothing that exists is overwritten, but for `ready.json`, which names the new node too; every file is
-//! its owner's alone.
+//! Invariants: nothing that exists is overwritten, except `ready.json`, to which the new node is added; every file is
+//! accessible only to its owner.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::config::{ClientTlsSection, DatacenterSection, MemberSection, NodeFile
 use crate::init::{NODE_PORTS, ReadyDatacenter, ReadyFile, ReadyNode, create_directory, read_ready, write_atomically};
 use crate::pki::Authority;
 
-/// Where the new node is reached; what is not given follows from the nodes that there are.
+/// The addresses of the new node. Missing values are derived from the existing nodes.
 #[derive(Debug, Clone, Default)]
 pub struct Place {
     /// The host that nodes are reached at.
@@ -39,7 +39,7 @@ pub struct ModelNode {
 }
 
 impl ModelNode {
-    /// Finds one that is still in the directory, in the datacenter at `preferred` if there is any.
+    /// Finds a node that is still in the directory, preferably in the datacenter at index `preferred`.
     ///
     /// # Errors
     /// `UsageError` when the directory has no CA key, or no node any more.
@@ -96,7 +96,7 @@ pub fn write_identity(
 pub struct ClusterDirectory {
     path: PathBuf,
     ready: ReadyFile,
-    /// The place of the datacenter in `ready`.
+    /// The index of the datacenter in `ready`.
     datacenter: usize,
     /// The configuration and the secrets of a node there.
     model: NodeFile,
@@ -108,7 +108,7 @@ impl ClusterDirectory {
     /// with.
     ///
     /// # Errors
-    /// `UsageError` when it is no cluster directory with a CA key, or the datacenter is not clear.
+    /// `UsageError` if `path` is not a cluster directory with a CA key, or the datacenter can't be determined.
     pub fn open(path: &Path, name: &str, datacenter: Option<&str>) -> Result<Self> {
         let ready = read_ready(&path.join("ready.json"))?;
         let is_meant = |dc: &ReadyDatacenter| match datacenter {
@@ -141,11 +141,10 @@ impl ClusterDirectory {
         self.path.join(self.datacenter()).join(name)
     }
 
-    /// The new node's addresses. Without others given it gets the host of the datacenter's nodes and the ports behind
-    /// theirs.
+    /// The new node's addresses. By default it gets the host of the datacenter's nodes, and the ports after theirs.
     ///
     /// # Errors
-    /// `UsageError` when the nodes have a host each, and none is given for this one.
+    /// `UsageError` if each node has its own host, and no host is given for the new node.
     pub fn entry(&self, name: &str, rack: &str, place: &Place) -> Result<NodeEntry> {
         let datacenter = self.datacenter();
         let all = || self.model.datacenters.iter().flat_map(|dc| &dc.nodes);
@@ -188,10 +187,10 @@ impl ClusterDirectory {
         })
     }
 
-    /// Writes the node's directory, and names it in `ready.json`, from where `replaced` is taken out.
+    /// Writes the node's directory, adds the node to `ready.json`, and removes `replaced` from that file.
     ///
     /// # Errors
-    /// When there is one of that name, or it can't be written.
+    /// If a directory of that name exists, or the directory can't be written.
     pub fn write(mut self, added: &AddedNode, place: &Place, replaced: Option<&str>) -> Result<PathBuf> {
         let node = added.nodes.iter().find(|node| node.id == added.id).context("the new node is not named")?;
         let (datacenter, home) = (self.datacenter().to_owned(), self.home(&node.name));
@@ -209,7 +208,7 @@ impl ClusterDirectory {
             secrets: "secrets.toml".into(),
             feature_level_max: None,
             joins: true,
-            datacenter_joins: false, // its catalog comes from the nodes that are there
+            datacenter_joins: false, // its catalog comes from the existing nodes
         };
         let members = added.nodes.iter().map(member).collect::<Result<Vec<_>>>()?;
         for section in file.datacenters.iter_mut().filter(|section| section.name == datacenter) {
@@ -254,7 +253,7 @@ pub fn member(node: &NodeEntry) -> Result<MemberSection> {
     })
 }
 
-/// A certificate for the ports for clients.
+/// A certificate for the client ports.
 pub fn write_client_tls(
     authority: &Authority,
     home: &Path,

@@ -51,8 +51,8 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// A certificate for the ports for clients, valid for `names`: addresses or DNS names. It is not a node's
-    /// certificate: other nodes accept it neither from a client nor from a server.
+    /// A certificate for the client ports, valid for `names`: addresses or DNS names. It is not a node's certificate:
+    /// other nodes accept it neither from a client nor from a server.
     pub fn issue_for_clients(&self, names: Vec<String>) -> Result<NodeCertificate> {
         let key = KeyPair::generate().context("make a key for the client ports")?;
         let mut params = CertificateParams::new(names).context("name the client ports")?;
@@ -106,7 +106,7 @@ impl PublicKeyData for NodeKey {
     }
 }
 
-/// What a cluster's CA says of itself. Certificates name their issuer by it, so that it must stay as it is.
+/// The identity of a cluster's CA. Certificates name their issuer by it, so it must not change.
 fn params(cluster_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(&format!("meridian cluster {cluster_name}"));
@@ -129,7 +129,7 @@ fn today() -> Date {
 
 fn set_validity(params: &mut CertificateParams) {
     let year = i32::from(today().year());
-    // A day in the past year, so that a node accepts it even if its clock is late.
+    // A day in the past year, so that a node accepts it even if its clock is behind.
     params.not_before = rcgen::date_time_ymd(year - 1, 1, 1);
     params.not_after = rcgen::date_time_ymd(year + VALID_YEARS, 1, 1);
 }

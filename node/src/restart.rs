@@ -1,11 +1,12 @@
-//! Starts the program again in the place of its process, after a full disk has stopped a part of a node.
+//! Restarts the program within the same process, after a full disk has stopped a part of a node.
 //!
-//! RocksDB, raft and the clock can't go on after a write that found no space, and all that refers to them would have to
-//! go before they are opened again. `exec` ends every thread and closes every file at once. The process id, arguments
-//! and environment stay, so that a supervisor notices nothing (ADR 0160).
+//! RocksDB, raft and the clock can't continue after a write that found no space, and everything that refers to them
+//! would have to be dropped before they are opened again. `exec` ends every thread and closes every file at once. The
+//! process id, arguments and environment stay, so that a supervisor notices nothing (ADR 0160).
 //!
-//! Invariants: only a full disk is a reason, since a failed disk must be checked first (failed-sync-is-final); there is
-//! room again; two restarts are at least `INTERVAL_MIN` apart; a signal to stop ends the process also during a restart.
+//! Invariants: only a full disk causes a restart, since a failed disk must be checked first (failed-sync-is-final); a
+//! restart happens only when there is free space again; two restarts are at least `INTERVAL_MIN` apart; a signal to
+//! stop ends the process also during a restart.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -21,11 +22,11 @@ use crate::identity::METADATA;
 use crate::server::RunningNode;
 use crate::signals::StopSignals;
 
-/// What must be free for a start: less than the ballast, so that this alone is enough.
+/// The free space that a start needs. It is less than the ballast, so that deleting the ballast is enough.
 const FREE_BYTES_MIN: u64 = BALLAST_BYTES * 3 / 4;
 /// The shortest time between two restarts.
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// How often the disk is looked at.
+/// How often the disk is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest that the rest of a node may take to stop.
 const STOP_MAX: Duration = Duration::from_secs(15);
@@ -38,7 +39,7 @@ pub struct Restart {
 }
 
 impl Restart {
-    /// Of a process that has just been started, for nodes with these data directories.
+    /// The state of a process that has just started, for nodes with these data directories.
     pub fn new(directories: Vec<PathBuf>) -> Self {
         let disk = |data: PathBuf| {
             let metadata = data.join(METADATA);
@@ -47,7 +48,7 @@ impl Restart {
         Self { began: Instant::now(), disks: directories.into_iter().map(disk).collect() }
     }
 
-    /// Whether there is room for a start on every disk. Ballast is deleted for it.
+    /// Whether there is room for a start on every disk. Ballast is deleted to make room.
     fn has_room(&self) -> bool {
         self.disks.iter().all(|(data, room)| {
             // The parts may lie on different disks.
@@ -57,7 +58,7 @@ impl Restart {
         })
     }
 
-    /// Whether a start failed for want of room.
+    /// Whether a start failed because the disk was full.
     pub fn is_worth_repeating(&self, error: &anyhow::Error) -> bool {
         says_no_space(&format!("{error:#}")) || !self.has_room()
     }
@@ -95,7 +96,7 @@ pub async fn again(nodes: Vec<RunningNode>, stop: &mut StopSignals) -> Result<Ex
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| OsString::from("meridian"));
     let arguments: Vec<OsString> = arguments.collect();
-    // The file of this program may have been replaced by an upgrade: then the running one is still found below /proc.
+    // An upgrade may have replaced the program file. The running program is then still available below /proc.
     let programs = [std::env::current_exe().ok(), Some(PathBuf::from("/proc/self/exe"))];
     if stop.was_received().await {
         tracing::info!("stopped by a signal; the next start continues");

@@ -40,7 +40,7 @@ use crate::server::storage::Storage;
 use crate::server::tasks::Tasks;
 use crate::server::view::View;
 
-/// How long `wait_ready` pauses between two looks.
+/// How long `wait_ready` pauses between two checks.
 const READY_POLL: Duration = Duration::from_millis(20);
 
 /// Memory that all nodes of this process share.
@@ -63,7 +63,7 @@ pub struct RunningNode {
     consensus: Consensus,
     storage: Storage,
     tasks: Tasks,
-    /// It holds the lock of the data directory.
+    /// Holds the lock of the data directory.
     _identity: Arc<Mutex<Identity>>,
 }
 
@@ -104,18 +104,19 @@ impl RunningNode {
         }
     }
 
-    /// Why it does not serve; None when it does.
+    /// Why the node does not serve; None when it does.
     pub fn not_ready(&self) -> Option<String> {
         let Readiness { ready, missing } = self.view.readiness();
         (!ready).then(|| format!("{} is not ready: {}", self.view.config.member.name, missing.join("; ")))
     }
 
-    /// Why a part of it has stopped, if it is because the disk was full: it goes on only after a restart.
+    /// Why a part of the node has stopped, if the cause is a full disk. That part continues only after a restart.
     pub fn stopped_by_full_disk(&self) -> Option<String> {
         self.storage.stopped_by_full_disk()
     }
 
-    /// From now on the node reports "not ready" and still serves. Returns for how long it is to go on so before `stop`.
+    /// From now on the node reports "not ready" and still serves. Returns for how long it should stay in this state
+    /// before `stop`.
     pub fn announce_stop(&self) -> Duration {
         self.view.stopping.store(true, Ordering::Relaxed);
         Duration::from_millis(self.view.config.timing.stop_notice_ms)
@@ -123,7 +124,8 @@ impl RunningNode {
 
     /// Lets requests in flight end, then stops every subsystem.
     pub async fn stop(self) {
-        // While this node still serves: writes go on elsewhere at once, and not only after an election.
+        // Transfer leadership while this node still serves, so that writes continue elsewhere without an election
+        // delay.
         self.consensus.host.hand_over().await;
         self.storage.room.close();
         self.tasks.stop();

@@ -20,7 +20,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::client::UsageError;
 
-/// A machine that has failed does not refuse connections.
+/// A failed machine does not refuse connections, so connecting needs a timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
@@ -28,7 +28,7 @@ pub type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 /// A client that trusts the authorities of a PEM text; plain HTTP has no such check.
 ///
 /// # Errors
-/// Those of `tls_config`.
+/// The errors of `tls_config`.
 pub fn http_client(endpoint: &str, ca_pem: Option<&str>) -> Result<HttpClient> {
     let config = tls_config(endpoint, ca_pem)?;
     let mut tcp = HttpConnector::new();

@@ -1,7 +1,7 @@
 //! The users of the cluster: the administrator that `meridian init` created, whose keys are in each node's secrets, and
 //! the users of the catalog.
 //!
-//! Invariants: the administrator's keys work before there is a catalog, and no user can have the same ones.
+//! Invariants: the administrator's keys work before there is a catalog, and no user can have the same keys.
 
 use std::sync::Arc;
 

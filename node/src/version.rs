@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 /// The first digits of the commit, followed by `+changes` if the sources differed from it.
 pub const COMMIT: Option<&str> = option_env!("MERIDIAN_COMMIT");
 
-/// What `meridian --version` prints behind the name.
+/// What `meridian --version` prints after the name.
 pub fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| with_commit(COMMIT));
     &TEXT

@@ -121,7 +121,7 @@ impl<P: Plant> ClockGuard<P> {
         let mut guard = Self {
             plant,
             config,
-            generator: HlcGenerator::manual(0), // 0 turns its own drift check off; `observe_remote` has ours
+            generator: HlcGenerator::manual(0), // 0 turns its own drift check off; `observe_remote` does our own check
             beyond_range: Timestamp::ZERO,
             bound: Timestamp::ZERO,
             restart_until: persisted_bound,

@@ -1,8 +1,8 @@
-//! How two datacenters compare the rows of a partition while both of them are written to: at a point that both have
-//! passed, by fingerprints of key ranges, which are divided until the rows that differ are found.
+//! How two datacenters compare the rows of a partition while both of them are written to. They compare fingerprints of
+//! key ranges at a point that both have passed. Ranges that differ are divided until the differing rows are found.
 //!
-//! This module knows no rows: keys and contents are bytes. The index says what the content of a row is, and whether a
-//! difference is one (`meridian_index::Comparison`).
+//! This module does not interpret rows: keys and contents are bytes. The index defines the content of a row, and
+//! decides whether a difference is real (`meridian_index::Comparison`).
 //!
 //! Invariants: both datacenters derive the same point from the same two positions; a fingerprint does not depend on the
 //! order in which rows are added; a range is divided into ranges that cover it and do not overlap.
@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 
 /// A range with more rows than this is divided; otherwise its rows are listed.
 pub const ROWS_LISTED_MAX: usize = 64;
-/// Into so many ranges one is divided.
+/// The number of subranges into which a range is divided.
 const DIVISIONS: usize = 16;
 
 /// What one datacenter had applied in a partition when its rows were read.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ReplicaPosition {
-    /// Everything that a datacenter has stamped at or below this is applied. Its own datacenter is included.
+    /// Everything that a datacenter has stamped at or below this is applied. The map includes the local datacenter.
     pub applied: BTreeMap<DatacenterId, Timestamp>,
     /// Tombstones at or below this may be removed: every member has them.
     pub settled: Timestamp,
@@ -32,8 +32,9 @@ impl ReplicaPosition {
         self.applied.get(&stamp.datacenter).is_some_and(|through| stamp.timestamp <= *through)
     }
 
-    /// Whether all deletes are applied here whose tombstones the other one may have removed. A datacenter that was
-    /// forgotten stays behind the settled time for ever: of its deletes, those count that the other one has applied.
+    /// Whether this datacenter has applied all deletes whose tombstones `other` may have removed. The position of a
+    /// forgotten datacenter stays below the settled time for ever, so its deletes count only if `other` has applied
+    /// them.
     pub fn has_settled_of(&self, other: &Self) -> bool {
         let is_applied = |(origin, through): (&DatacenterId, &Timestamp)| {
             self.applied.get(origin).copied().unwrap_or(Timestamp::ZERO) >= *through.min(&other.settled)
@@ -74,7 +75,8 @@ impl ComparisonPoint {
         stamp.timestamp > self.settled
     }
 
-    /// What only one of the two has applied is stamped above this; `Timestamp::MAX` if there is nothing.
+    /// Writes that only one of the two datacenters has applied are stamped above this; `Timestamp::MAX` if there are
+    /// none.
     pub fn since(&self) -> Timestamp {
         self.since
     }
@@ -107,8 +109,8 @@ impl KeyRange {
         self.start.as_slice() <= key && key < self.end.as_slice()
     }
 
-    /// Divides the range so that each part has about as many of `keys`, which are those of one datacenter's rows in it,
-    /// in their order. `None`: there are few enough to list them.
+    /// Divides the range so that each part has about the same number of `keys`. These are the sorted keys of one
+    /// datacenter's rows in the range. `None`: there are few enough to list them.
     pub fn divide(&self, keys: &[Vec<u8>]) -> Option<Vec<KeyRange>> {
         if keys.len() <= ROWS_LISTED_MAX {
             return None;
@@ -145,7 +147,7 @@ mod tests {
         assert!(point.includes(stamp(80, 1)) && point.includes(stamp(50, 2)) && point.includes(stamp(7, 3)));
         assert!(!point.includes(stamp(81, 1)) && !point.includes(stamp(51, 2)) && !point.includes(stamp(1, 4)));
         assert!(point.keeps_tombstone(stamp(7, 1)) && !point.keeps_tombstone(stamp(6, 1)));
-        // A datacenter that is away, and of which both have the same, does not count.
+        // An unreachable datacenter does not count if both sides have applied the same part of its log.
         assert_eq!(point.since(), Timestamp::from_raw(50));
         assert_eq!(ComparisonPoint::between(&one, &one).since(), Timestamp::MAX);
     }

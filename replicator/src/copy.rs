@@ -1,7 +1,7 @@
 //! The copy of one partition from another datacenter, as a state machine (absence-is-merged).
 //!
-//! The shell performs one effect at a time and returns one event for it. What is committed in the partition (its
-//! `CopyStage`) decides how the copy goes on, so that a new leader or a restarted node continues it.
+//! The shell performs one effect at a time and returns one event for it. The `CopyStage` that is committed in the
+//! partition determines the next step of the copy, so that a new leader or a restarted node continues it.
 //!
 //! ```text
 //!   Rows ──────────────────▶ Merged ─────────▶ Logs ───────────────▶ Done
@@ -12,13 +12,14 @@
 //!      merged
 //! ```
 //!
-//! Step 1 comes first because of tombstones: a member that still counts what this datacenter once had, or that does not
-//! know it yet, may drop the tombstone of a key that is in the copied state. The key would then come back for ever
-//! (silent-member-counts-zero). A datacenter that kept its state reports the truth, and skips the step.
+//! Step 1 comes first because of tombstones: a member that still relies on this datacenter's earlier reports, or that
+//! does not know it yet, may drop the tombstone of a key that is in the copied state. The key would then reappear
+//! permanently (silent-member-counts-zero). A datacenter that kept its state reports correct positions, and skips the
+//! step.
 //!
-//! Invariants: no part is read before all members have confirmed; the cursors move only behind the last part; a part is
-//! requested behind the last one that is committed, whichever member it comes from; a failure moves on to the next
-//! member and is shown until there is progress.
+//! Invariants: no part is read before all members have confirmed; the cursors move only after the last part; each
+//! requested part follows the last committed one, whichever member it comes from; after a failure the copy moves on to
+//! the next member, and the failure is shown until there is progress.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ const BACKOFF_MS_MIN: u64 = 200;
 /// The longest wait between retries.
 const BACKOFF_MS_MAX: u64 = 3_000;
 
-/// How far the copy of a partition is committed.
+/// The committed progress of a partition's copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopyStage {
     /// Rows through this key are merged; empty before the first part.
@@ -47,7 +48,7 @@ pub enum CopyStage {
 /// What a copy needs in addition to the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyNeeds {
-    /// The members count this datacenter as having more than it has: it is new to them, or has lost its state.
+    /// The members assume that this datacenter has more data than it does: it is new to them, or has lost its state.
     pub to_be_counted: bool,
     /// Its own log was lost.
     pub own_log: bool,
@@ -62,7 +63,7 @@ pub enum CopyEvent {
     },
     /// The member counts this datacenter as having nothing.
     Counted,
-    /// A part was read from the view of this name, and is merged. `stage` is what is committed now.
+    /// A part was read from the view with this id, and is merged. `stage` is the stage that is now committed.
     Merged {
         view: u64,
         stage: CopyStage,
@@ -71,11 +72,12 @@ pub enum CopyEvent {
     Committed {
         stage: CopyStage,
     },
-    /// This datacenter has everything that the member has of its log.
+    /// This datacenter has recovered all entries of its own log that the member has.
     TookBack,
-    /// The member has more of this datacenter's log, but no longer the next entries: its rows contain them.
+    /// The member has more of this datacenter's log, but no longer has the next entries. The member's rows contain
+    /// their effects.
     TookTooLate,
-    /// The effect in progress failed, and may have had its effect.
+    /// The effect in progress failed, but may have been performed anyway.
     Failed {
         reason: String,
     },
@@ -87,15 +89,15 @@ pub enum CopyEvent {
 /// What the shell has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopyEffect {
-    /// Has the member count this datacenter as having nothing, on all of its nodes.
+    /// Requests that the member count this datacenter as having nothing, on all of its nodes.
     AskToCount { member: DatacenterId },
-    /// Reads the rows behind `after` and merges them. `view` continues one that the member holds, or `None`.
+    /// Reads the rows after the key `after` and merges them. `view` is a view that the member already holds, or `None`.
     CopyPart { from: DatacenterId, view: Option<u64>, after: Bytes },
-    /// Commits the end of this stage: moves the cursors behind `Merged`, ends the copy behind `Logs`.
+    /// Commits the end of this stage: after `Merged` it moves the cursors, and after `Logs` it ends the copy.
     EndStage { stage: CopyStage },
-    /// Pulls what the member has of this datacenter's own log.
+    /// Pulls the entries of this datacenter's own log that the member has.
     TakeBack { member: DatacenterId },
-    /// Commits that the rows are merged once more, and returns `Committed`.
+    /// Commits a restart of the merging of rows, and returns `Committed`.
     StartAgain,
     /// Send `Tick` after this time.
     Retry { after_ms: u64 },
@@ -108,12 +110,12 @@ pub struct PartitionCopy<P: Plant = Sound> {
     needs: CopyNeeds,
     /// The other members, the nearest first.
     members: Vec<DatacenterId>,
-    /// Those that count this datacenter as having nothing.
+    /// The members that count this datacenter as having nothing.
     counted: BTreeSet<DatacenterId>,
-    /// Those whose part of the own log is here.
+    /// The members from which the local log has been recovered.
     returned: BTreeSet<DatacenterId>,
     stage: Option<CopyStage>,
-    /// The member whose rows have to be merged, because its part of the own log has been trimmed.
+    /// The member whose rows have to be merged, because its copy of this datacenter's log has been trimmed.
     source: Option<DatacenterId>,
     starts_again: bool,
     /// The view that is being read, and the member that holds it.
@@ -155,7 +157,7 @@ impl<P: Plant> PartitionCopy<P> {
         self.members = members;
     }
 
-    /// Takes one event, and appends what is to be done.
+    /// Processes one event, and appends the effects to perform.
     pub fn step(&mut self, event: CopyEvent, effects: &mut Vec<CopyEffect>) {
         match event {
             CopyEvent::Started { stage } => (self.stage, self.in_progress) = (Some(stage), None),
@@ -212,7 +214,7 @@ impl<P: Plant> PartitionCopy<P> {
         if self.in_progress.take().is_none() {
             return;
         }
-        self.view = None; // another member or another view goes on behind the committed key
+        self.view = None; // another member or another view continues after the committed key
         self.problem = Some(reason);
         let after_ms = (BACKOFF_MS_MIN << self.failures.min(8)).min(BACKOFF_MS_MAX);
         self.failures = self.failures.saturating_add(1);
@@ -252,7 +254,7 @@ impl<P: Plant> PartitionCopy<P> {
         effects.push(next);
     }
 
-    /// A member that is not in `done`; after failures another one.
+    /// A member that is not in `done`. After a failure, a different member is chosen.
     fn missing(&self, done: &BTreeSet<DatacenterId>) -> Option<DatacenterId> {
         self.turn(self.members.iter().copied().filter(|member| !done.contains(member)))
     }

@@ -1,7 +1,8 @@
 //! The delivery of one partition's events to one webhook, as a state machine (events-wait-for-accept).
 //!
-//! The shell performs one effect at a time and returns one event for it. The leader of the partition runs it; a new
-//! leader begins at the committed progress, so that it sends again what the old one had not committed.
+//! The shell performs one effect at a time and returns one event for it. The leader of the partition runs the delivery.
+//! A new leader begins at the committed progress, so it resends the events whose delivery the old leader had not
+//! committed.
 //!
 //! ```text
 //!            ┌──────────── accepted, or nothing to send ───────────┐
@@ -13,12 +14,12 @@
 //! ```
 //!
 //! A receiver that does not respond, or that reports an error of its own, is tried again for as long as the log keeps
-//! the events. One that refuses a request gets its events one by one, and an event that it refuses `REFUSALS_MAX` times
-//! is left out and counted: it must not hold back all later ones. Events are read again for each attempt, so that a
-//! receiver that is away costs no memory, and the log may remove what it has kept for too long.
+//! the events. A receiver that refuses a request gets the events one by one. An event that it refuses `REFUSALS_MAX`
+//! times is skipped and counted, so that it does not block all later events. Events are read again for each attempt, so
+//! that an unreachable receiver costs no memory, and the log may remove entries that it has kept for too long.
 //!
-//! Invariants: the progress passes an event only when it was accepted or left out; requests are sent in the order of
-//! the log, and the next one only after the response to the last one, so that the events of a key arrive in order.
+//! Invariants: the progress passes an event only when it was accepted or skipped; requests are sent in the order of the
+//! log, and the next one only after the response to the last one, so that the events of a key arrive in order.
 
 use meridian_types::{Plant, Planted, Sound};
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,7 @@ use crate::OriginCursor;
 
 /// Most events in one request.
 pub const EVENTS_IN_REQUEST_MAX: usize = 100;
-/// After so many refusals an event is left out.
+/// An event is skipped after this many refusals.
 pub const REFUSALS_MAX: u32 = 8;
 /// The first pause after a failure; each further one doubles it.
 const PAUSE_MS_MIN: u64 = 500;
@@ -35,24 +36,25 @@ const PAUSE_MS_MIN: u64 = 500;
 const PAUSE_MS_MAX: u64 = 60_000;
 /// The shortest time between commits while events are accepted.
 const COMMIT_INTERVAL_MS: u64 = 1_000;
-/// The same while the cursor only passes entries without events.
+/// The shortest time between commits while the cursor only passes entries without events.
 const IDLE_COMMIT_INTERVAL_MS: u64 = 30_000;
 
 /// How far a webhook has received the events of a partition. The committed form is a row of the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeliveryProgress {
-    /// In this datacenter's own log. Everything up to here is accepted, left out, or not an event for this webhook.
+    /// A position in this datacenter's own log. Every entry up to here is accepted, skipped, or not an event for this
+    /// webhook.
     pub through: OriginCursor,
     /// Events that were accepted.
     pub accepted: u64,
-    /// Events that were left out because the receiver refused them.
+    /// Events that were skipped because the receiver refused them.
     pub refused: u64,
     /// Log entries that were removed before they were read. Some of them may have been events.
     pub missed: u64,
 }
 
 impl DeliveryProgress {
-    /// A webhook that receives the events behind a position.
+    /// The progress of a webhook that receives the events after a position.
     pub fn starting(through: OriginCursor) -> Self {
         Self { through, ..Self::default() }
     }
@@ -73,9 +75,9 @@ impl DeliveryProgress {
 pub enum DeliveryEvent {
     /// The delivery begins, the time of a `Wait` has come, or the log has new entries.
     Tick,
-    /// The log was read behind `after` up to `through`, and has so many events for the webhook there. `after` is the
-    /// requested position, or that of the last removed entry if `missed` entries behind it were removed. Nothing new:
-    /// both are the same.
+    /// The log was read from `after` (exclusive) up to `through`, and this range has the given number of events for the
+    /// webhook. `after` is the requested position, or that of the last removed entry if `missed` entries after the
+    /// requested position were removed. If there is nothing new, `after` equals `through`.
     Read {
         after: OriginCursor,
         through: OriginCursor,
@@ -93,14 +95,14 @@ pub enum DeliveryEvent {
         reason: String,
     },
     Committed,
-    /// The commit failed, and may have had its effect.
+    /// The commit failed, but may have taken effect anyway.
     NotCommitted,
 }
 
 /// What the shell has to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryEffect {
-    /// Reads the log behind `after`, up to so many events.
+    /// Reads up to the given number of events from the log, starting after the position `after`.
     Read {
         after: OriginCursor,
         events_max: usize,
@@ -110,7 +112,7 @@ pub enum DeliveryEffect {
     Commit {
         progress: DeliveryProgress,
     },
-    /// Returns `Tick` at this time. `for_entries`: already when the log has new entries.
+    /// Returns `Tick` at this time. If `for_entries` is set, returns it earlier when the log has new entries.
     Wait {
         until_ms: u64,
         for_entries: bool,
@@ -131,7 +133,7 @@ pub struct EventDelivery<P: Plant = Sound> {
     committed: DeliveryProgress,
     progress: DeliveryProgress,
     page: Option<Page>,
-    /// The last reading found the end of the log.
+    /// The last read reached the end of the log.
     is_at_end: bool,
     /// The end of a refused request: up to here events are sent one by one.
     single_through: Option<OriginCursor>,
@@ -145,7 +147,7 @@ pub struct EventDelivery<P: Plant = Sound> {
 }
 
 impl EventDelivery {
-    /// Continues behind what is committed.
+    /// Continues after the committed progress.
     pub fn new(committed: DeliveryProgress) -> Self {
         Self::planted(Sound, committed)
     }
@@ -169,12 +171,12 @@ impl<P: Plant> EventDelivery<P> {
         }
     }
 
-    /// Includes what is not committed yet.
+    /// The progress, including the part that is not committed yet.
     pub fn progress(&self) -> &DeliveryProgress {
         &self.progress
     }
 
-    /// Why the last request was not accepted; `None` once one was.
+    /// Why the last request was not accepted; `None` once a request was accepted.
     pub fn problem(&self) -> Option<&str> {
         self.problem.as_deref()
     }
@@ -218,7 +220,7 @@ impl<P: Plant> EventDelivery<P> {
         }
         self.is_at_end = page.through <= self.progress.through;
         self.pass(page.through);
-        (self.failures, self.problem) = (0, None); // nothing waits up to here
+        (self.failures, self.problem) = (0, None); // no event up to here is pending
     }
 
     /// Moves the progress; the next event has not been refused yet.
@@ -253,7 +255,7 @@ impl<P: Plant> EventDelivery<P> {
         (self.page, self.problem) = (None, Some(reason));
     }
 
-    /// When the progress is to be committed; `None` if it is.
+    /// When the progress is to be committed; `None` if it is already committed.
     fn commit_due_ms(&self) -> Option<u64> {
         if self.progress == self.committed {
             return None;

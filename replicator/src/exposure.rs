@@ -1,11 +1,12 @@
 //! What would be lost with a datacenter: everything of which it has the only complete copy.
 //!
-//! Computed from reports alone: a datacenter says what it has acknowledged, and each destination what is complete there
-//! (status-from-destination). A datacenter that has lost its disks has nothing but what it reports to be back, so that
-//! the others hold the only copies of its own writes too (`lost-disks-hold-nothing`).
+//! Computed from reports alone: a datacenter reports what it has acknowledged, and each destination reports what is
+//! complete there (status-from-destination). A datacenter that has lost its disks counts as having only the data that
+//! it reports as restored, so the others hold the only copies of its own writes too (`lost-disks-hold-nothing`).
 //!
-//! Invariants: all figures are upper bounds of what the reports cover, those of the others included, because a
-//! datacenter that was destroyed has acknowledged more than it has reported; a datacenter without a report has nothing.
+//! Invariants: all figures are upper bounds of what the reports cover, including the reports of the other datacenters,
+//! because a datacenter that was destroyed has acknowledged more than it has reported; a datacenter without a report
+//! has nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,18 +20,18 @@ pub type Sequences = BTreeMap<PartitionId, u64>;
 pub struct HoldingReport {
     /// The ends of its own logs.
     pub heads: Sequences,
-    /// Bytes of its own volumes that any other datacenter has to mirror, and by the datacenter that has to.
+    /// Bytes of its own volumes that any other datacenter has to mirror: in total, and for each mirroring datacenter.
     pub volume_bytes: u64,
     pub mirrored_to: BTreeMap<DatacenterId, u64>,
-    /// Those that none has to mirror.
+    /// Bytes of its own volumes that no other datacenter has to mirror.
     pub unmirrored_bytes: u64,
-    /// What it has of the others.
+    /// The copies that it holds of the other datacenters' data.
     pub sources: BTreeMap<DatacenterId, HeldCopies>,
-    /// Set after its disks were lost, until it is whole again.
+    /// Set after its disks were lost, until it is fully rebuilt.
     pub rebuild: Option<RebuildReport>,
 }
 
-/// What a datacenter has of another one.
+/// The copy that a datacenter holds of another datacenter's data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HeldCopies {
     /// The rows that it has, and those of them that are complete: all bytes that it has to mirror are there as well.
@@ -39,13 +40,13 @@ pub struct HeldCopies {
     pub mirrored_bytes: u64,
 }
 
-/// What a datacenter has back of its own data after its disks were lost.
+/// How much of its own data a datacenter has restored after its disks were lost.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RebuildReport {
-    /// All rows are back, and so is its log.
+    /// All rows are restored, and so is the datacenter's log.
     pub has_rows: bool,
-    /// Bytes of its volumes that are not back, by the datacenters that mirror them. `None` while its volumes are not
-    /// registered again: all that the others have of them may be missing.
+    /// Bytes of its volumes that are not restored yet, by the datacenters that mirror them. `None` while its volumes
+    /// are not registered again: all bytes that the other datacenters mirror may be missing here.
     pub missing: Option<BTreeMap<BTreeSet<DatacenterId>, u64>>,
 }
 
@@ -57,7 +58,7 @@ pub struct Exposed {
     /// Bytes of its volumes that another datacenter has to mirror and does not have yet.
     pub missing_bytes: Vec<(DatacenterId, u64)>,
     pub unmirrored_bytes: u64,
-    /// Of datacenters whose disks were lost: their writes and bytes of which this one has the only copy.
+    /// The writes and bytes of datacenters whose disks were lost, for which this datacenter has the only copy.
     pub returning_writes: u64,
     pub returning_bytes: u64,
 }
@@ -86,7 +87,7 @@ pub fn exposed_planted<P: Plant>(
         if is_uniform { sequences.max() } else { sequences.min() }.unwrap_or(0)
     };
     let mut heads = own.heads.clone();
-    // The rows of a write can have arrived since its datacenter has reported, without its bytes.
+    // The rows of a write may have arrived, without its bytes, since its datacenter last reported.
     let applied = copies.iter().flat_map(|(_, copies)| &copies.applied);
     for (partition, applied) in applied.filter(|_| own.rebuild.is_none() && !plant.has(Planted::RowsAfterReportIgnored))
     {
@@ -118,12 +119,12 @@ pub fn exposed_planted<P: Plant>(
     exposed
 }
 
-/// What one datacenter has of another one whose disks were lost.
+/// The copy that one datacenter holds of another datacenter whose disks were lost.
 struct Returning<'a> {
     here: (DatacenterId, &'a HeldCopies),
     report: &'a HoldingReport,
     rebuild: &'a RebuildReport,
-    /// What the remaining datacenters have of it.
+    /// The copies that the remaining datacenters hold of the lost one.
     third: Vec<(DatacenterId, &'a HeldCopies)>,
 }
 
@@ -154,14 +155,14 @@ impl Returning<'_> {
             let copies = copies.filter_map(|(_, copies)| copies.durable.get(partition).copied());
             copies.chain([self.through_lost(partition)]).max().unwrap_or(0)
         };
-        // What is complete here may lie behind a gap, so that all rows count.
+        // The writes that are complete here may follow a gap, so all rows count.
         let only_here = here.1.applied.iter().map(|(partition, last)| last.saturating_sub(elsewhere(partition)));
         only_here.fold(0, u64::saturating_add)
     }
 
-    /// Up to which sequence all writes that are complete here are also complete in the lost datacenter, or in another
-    /// mirror of the bytes that it is missing. Such a mirror may have all bytes before it has their rows, so that it
-    /// counts only as far as it has applied the log.
+    /// The sequence up to which all writes that are complete here are also complete in the lost datacenter, or in
+    /// another mirror of the bytes that it is missing. Such a mirror may have all bytes before it has their rows, so
+    /// that it counts only as far as it has applied the log.
     fn through_lost(&self, partition: &PartitionId) -> u64 {
         let (Some(missing), true) = (&self.rebuild.missing, self.rebuild.has_rows) else { return 0 };
         let id = self.here.0;
@@ -239,7 +240,7 @@ mod tests {
         let mut lost = HoldingReport { rebuild: Some(RebuildReport::default()), ..HoldingReport::default() };
         assert_eq!(returning(&lost), (30, 900), "its volumes are not known yet");
 
-        // The log is back, and rows and bytes are missing.
+        // The log is restored, but rows and bytes are missing.
         lost.heads = at([10, 20]);
         lost.volume_bytes = 900;
         lost.mirrored_to = [(dc(2), 900), (dc(3), 900)].into();

@@ -1,9 +1,9 @@
-//! When no read can need any more what stable-data has passed.
+//! Determines when no read can still need the data that stable-data has passed.
 //!
-//! A read that begins after a row was replaced everywhere finds the new row. One that began before may go on for a
-//! limited time (`READ_AFTER_REPLACEMENT_MS_MAX`), so bytes are deleted that much later than stable-data allows.
+//! A read that begins after a row was replaced everywhere finds the new row. A read that began earlier may continue for
+//! a limited time (`READ_AFTER_REPLACEMENT_MS_MAX`), so bytes are deleted that much later than stable-data allows.
 //!
-//! Invariant: what `through` returns was noted at least the whole wait ago.
+//! Invariant: the value that `advance` returns was recorded at least the whole wait time ago.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use meridian_types::limits::READ_AFTER_REPLACEMENT_MS_MAX;
 /// Added to the duration of a read: clocks of other nodes run a little slower, and a read checks its row between
 /// pieces.
 const MARGIN_MS: u64 = 5_000;
-/// Values that are noted within this time of each other count as the later one.
+/// Values that are recorded within this time of each other count as the later one.
 const RESOLUTION_MS: u64 = 1_000;
 
 /// The recent values of stable-data, with the monotonic time at which each was first known here.

@@ -19,7 +19,7 @@ use crate::{CursorVector, OriginCursor};
 
 /// The version of the durable form without a trace context.
 const LOG_ENTRY_VERSION: u8 = 1;
-/// The same with a trace context at the end. From feature level 2 on.
+/// The version of the durable form with a trace context at the end. From feature level 2 on.
 const TRACED_ENTRY_VERSION: u8 = 2;
 
 /// One mutation in the log of its origin.
@@ -34,7 +34,7 @@ pub struct LogEntry {
     pub cursors: CursorVector,
     /// Encoded by the index.
     pub mutation: Bytes,
-    /// The span in which a sampled write was committed. The version of the record says whether it is there.
+    /// The span in which a sampled write was committed. The version of the record shows whether it is present.
     #[serde(skip)]
     pub trace: Option<TraceContext>,
 }

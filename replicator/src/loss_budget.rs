@@ -1,4 +1,4 @@
-//! The loss budget of a bucket: how much of its newest writes may be lost with the datacenter that took them
+//! The loss budget of a bucket: how much of its newest writes may be lost with the datacenter that accepted them
 //! (`loss-within-budget`).
 //!
 //! A write is acknowledged at once while another datacenter has everything that is older than the budget. Otherwise it
@@ -10,9 +10,9 @@
 //!     has a copy │ would be lost: at most the budget │
 //! ```
 //!
-//! So between the oldest and the newest acknowledged write that a datacenter takes with it lies at most the budget. No
-//! rule can do more for a write that was acknowledged just before its link failed: it becomes older until the link is
-//! back, or the datacenter is lost.
+//! So the oldest and the newest acknowledged write that are lost with a datacenter are at most the budget apart. No
+//! rule can do more for a write that was acknowledged just before its link failed: that write keeps aging until the
+//! link is restored, or the datacenter is lost.
 //!
 //! Invariant: the lag grows while no report arrives, because it is measured from what was reported to the present time,
 //! and never taken from the report.
@@ -25,10 +25,10 @@ use meridian_types::{Plant, Planted, Sound, Timestamp};
 /// What happens to a write while the budget is used up and no other datacenter can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum WhenUnreachable {
-    /// It is refused.
+    /// The write is refused.
     #[default]
     Refuse,
-    /// It is acknowledged without a copy elsewhere, and the budget does not hold.
+    /// The write is acknowledged without a copy elsewhere, and the budget does not hold.
     Accept,
 }
 
@@ -94,9 +94,9 @@ impl FromStr for LossBudget {
 /// What another datacenter has of this one's writes, as it reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownCopy {
-    /// Its W_data of this datacenter: it only grows.
+    /// The other datacenter's W_data for this datacenter. It only grows.
     pub durable_through: Timestamp,
-    /// When the report arrived, at this datacenter's clock.
+    /// When the report arrived, by this datacenter's clock.
     pub reported_at: Timestamp,
     /// Calls between the two datacenters get responses.
     pub is_reachable: bool,
@@ -109,12 +109,13 @@ pub enum Acknowledgement {
     Now,
     /// Once another datacenter has this write.
     WithCopy,
-    /// No other datacenter can be reached: as the budget says.
+    /// No other datacenter can be reached: the budget's setting for that case decides.
     Unreachable,
 }
 
 impl LossBudget {
-    /// `needs_all`: the datacenters store different bytes, so that one of them alone proves nothing about the others'.
+    /// `needs_all`: the datacenters store different bytes, so the report of one proves nothing about the bytes of the
+    /// others.
     pub fn acknowledgement(&self, now: Timestamp, copies: &[KnownCopy], needs_all: bool) -> Acknowledgement {
         self.acknowledgement_planted(Sound, now, copies, needs_all)
     }
@@ -175,7 +176,7 @@ mod tests {
         assert_eq!(decided(&[old, recent], true), Acknowledgement::WithCopy);
         assert_eq!(decided(&[old, gone], false), Acknowledgement::WithCopy);
         assert_eq!(decided(&[gone], false), Acknowledgement::Unreachable);
-        // What it has is known, although it can't be reached at the moment.
+        // The datacenter's progress is known, although it can't be reached at the moment.
         assert_eq!(decided(&[KnownCopy { is_reachable: false, ..recent }], false), Acknowledgement::Now);
         assert_eq!(decided(&[], false), Acknowledgement::Unreachable);
     }

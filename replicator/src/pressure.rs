@@ -3,10 +3,10 @@
 //!
 //! A destination reports its W_data with each request, as long as only its speed delays it. Everything written up to
 //! W_data is done; the rate at which that total grows is the destination's *speed*. Its *lag* is the age of the oldest
-//! chunk that it does not have yet. Above a limit, chunks pass at a multiple of its speed that falls as the lag grows,
-//! in order, however many clients write. This applies to slow peers only: a silent peer slows no write. What it has
-//! missed when it returns is its *allowance*, which it may work off at half the speed of time before it slows any
-//! write.
+//! chunk that it does not have yet. When the lag exceeds a limit, chunks pass in order at a multiple of the
+//! destination's speed, however many clients write. The multiple falls as the lag grows. This applies to slow peers
+//! only: a silent peer slows no write. When a peer returns, the lag that it has accumulated is its *allowance*. The
+//! allowance shrinks by half a second per second, and only lag beyond it slows writes.
 //!
 //! W_data also advances while nothing is written, but seldom. So neither the lag nor the speed is derived from it while
 //! the source is idle: the lag counts from the first chunk after the pause, and so does the time over which the speed
@@ -17,8 +17,8 @@
 //!     2 × its speed  |          ·-._
 //!                    |              `-._
 //!   0.5 × its speed  |                  `·________
-//!                    |__________|________|________  lag − allowance
-//!                          LAG_MS_FREE  LAG_MS_FULL
+//!                    |__________|_________________  lag − allowance
+//!                          LAG_MS_FREE
 //! ```
 //!
 //! This module reads no clock and delays nothing itself. Invariants: no chunk waits longer than `WAIT_MS_MAX`; none
@@ -81,7 +81,7 @@ pub struct WritePressure {
     asked: u64,
     granted: u64,
     granted_at_ms: u64,
-    /// Positions after `granted`, with their cost, of chunks whose clients have left.
+    /// Positions after `granted`, with their cost, of chunks whose clients have disconnected.
     left: BTreeMap<u64, u64>,
 }
 
@@ -90,16 +90,16 @@ struct Destination {
     reported_at_ms: u64,
     /// `None` when something other than speed delays the destination.
     lag_ms: Option<u64>,
-    /// The part of the lag that it missed while it was unreachable.
+    /// The part of the lag that the destination accumulated while it was unreachable.
     allowance_ms: u64,
-    /// What it had worked off at the last reports, as (time, total).
+    /// The total that the destination had completed at each of its last reports, as (time, total).
     done: VecDeque<(u64, u64)>,
     /// Set from when the destination is too far behind until no chunk waits for it any more.
     slows: bool,
 }
 
 impl WritePressure {
-    /// Takes a destination's report of its W_data: it has everything written up to `durable_age_ms` ago. `None` when
+    /// Records a destination's report of its W_data: it has everything written up to `durable_age_ms` ago. `None` when
     /// something other than speed delays it (a held stream, a parked range).
     pub fn report(&mut self, now_ms: u64, destination: DatacenterId, durable_age_ms: Option<u64>) {
         self.grant(now_ms);
@@ -512,7 +512,7 @@ mod tests {
     #[test]
     fn the_backlog_of_a_partition_does_not_delay_writes_while_it_shrinks() {
         let mut pressure = kept_up();
-        // A minute of silence, then it catches up at twice the speed of time.
+        // A minute of silence, then it catches up at twice real time.
         for now_ms in (60_000..90_000).step_by(100) {
             hear(&mut pressure, now_ms, now_ms, |now_ms| Some(60_000 - (now_ms - 60_000) * 2));
             assert!(!slows(&pressure));

@@ -1,4 +1,4 @@
-//! What a source responds to a pull: enforces rollback-detected in one function.
+//! Decides a source's response to a pull, and so enforces rollback-detected in one function.
 //!
 //! It reads no log: the caller looks up the hash. Invariant: entries are served only after a position that this log
 //! itself holds, so a source whose disks went back in time never lets a peer skip what the source has written since.

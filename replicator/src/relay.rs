@@ -1,12 +1,12 @@
 //! Relays: a member that can't reach an origin gets the origin's log and bytes from another member
 //! (`any-member-relays`).
 //!
-//! `RelayChoice` decides for one origin where to pull from. The shell tells it which calls succeeded and what the other
-//! members have reported, and performs the calls. `relayed_head` says how far a relay may vouch for a log that it
-//! passes on.
+//! `RelayChoice` decides for one origin where to pull from. The shell informs it which calls succeeded and what the
+//! other members have reported, and performs the calls. `relayed_head` computes how far a relay may vouch for a log
+//! that it passes on.
 //!
 //! Invariants: an origin that responds is always preferred; a relay vouches only for what it has applied itself, so
-//! that the watermarks behind it are true.
+//! that the watermarks of datacenters that pull through it are correct.
 
 use std::collections::BTreeMap;
 
@@ -85,7 +85,7 @@ impl RelayChoice {
         self.silent
     }
 
-    /// A member did not respond, or does not have what follows here.
+    /// Records that a member did not respond, or does not have the next entries that this datacenter needs.
     pub fn relay_failed(&mut self, now_ms: u64, relay: DatacenterId) {
         self.refused.insert(relay, now_ms + REFUSED_MS);
         if self.relay == Some(relay) {

@@ -19,7 +19,7 @@
 //! left (docs/adr/0016).
 //!
 //! Invariants: the times only move forward; a member that has not reported counts as zero, also one that was just
-//! added; a member that reports less than before is believed.
+//! added; a report that is lower than the member's previous one is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,9 +31,9 @@ use serde::{Deserialize, Serialize};
 pub struct StableTimes {
     /// All mutations stamped at or below it are visible everywhere.
     pub meta: Timestamp,
-    /// All bytes of them are durable, too, wherever their replica code places a copy.
+    /// All bytes of those mutations are also durable, wherever their replica code places a copy.
     pub data: Timestamp,
-    /// No mutation that is concurrent with one of them can still arrive anywhere.
+    /// No mutation that is concurrent with one of those mutations can still arrive anywhere.
     pub settled: Timestamp,
 }
 
@@ -117,9 +117,9 @@ impl<P: Plant> StableView<P> {
         }
     }
 
-    /// Takes the reports of one round. `members` are those that were committed here when all reports had been made: one
-    /// that joined in the meantime copies nothing older than these reports, so that it misses nothing that they release
-    /// (silent-member-counts-zero).
+    /// Records the reports of one round. `members` are the members that were committed here when all reports had been
+    /// made. A member that joined in the meantime copies nothing older than these reports, so that it misses nothing
+    /// that they release (silent-member-counts-zero).
     pub fn round(
         &mut self,
         members: impl IntoIterator<Item = DatacenterId>,
@@ -129,7 +129,7 @@ impl<P: Plant> StableView<P> {
         reports.into_iter().for_each(|report| self.report(report));
     }
 
-    /// Takes a member's report; a report of a datacenter that is not a member is ignored.
+    /// Records a member's report; a report of a datacenter that is not a member is ignored.
     pub fn report(&mut self, report: MemberReport) {
         if !self.members.contains(&report.member) {
             return;
@@ -149,7 +149,7 @@ impl<P: Plant> StableView<P> {
         self.pairs().min_by_key(|(source, destination)| (self.pair(*source, *destination).0, *destination, *source))
     }
 
-    /// Up to where all of these members have applied what a datacenter has written, as far as they have reported.
+    /// The time up to which all of these members have applied a datacenter's writes, according to their reports.
     pub fn applied_by(&self, members: &[DatacenterId], source: DatacenterId) -> Timestamp {
         let others = members.iter().filter(|member| **member != source);
         others.map(|member| self.pair(source, *member).0).min().unwrap_or(Timestamp::MAX)

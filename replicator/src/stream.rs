@@ -2,7 +2,7 @@
 //!
 //! The shell feeds events to `step` and performs the effects: it pulls, proposes, sets timers and shows the state. It
 //! gives every call a deadline, so each `Pull` and each `Propose` ends in exactly one event. The source paces idle
-//! pulls: it delays its response while it has no news. This module reads no clock and applies nothing.
+//! pulls: it delays its response while it has nothing new. This module reads no clock and applies nothing.
 //!
 //! The stream pulls ahead of the apply: the next pull starts after what has been *received*, while earlier batches are
 //! still being proposed, so that a write does not wait for the commit of the one before it.
@@ -48,7 +48,7 @@ pub enum Event {
     Started {
         cursor: Cursor,
     },
-    /// The response to the last `Effect::Pull`; an empty batch when there is no news.
+    /// The response to the last `Effect::Pull`; an empty batch when there is nothing new.
     Pulled(Batch),
     /// The source refused the cursor (rollback-detected).
     Refused {
@@ -202,8 +202,8 @@ impl Stream {
         }
     }
 
-    /// Takes one event; `now_ms` is a monotonic clock's reading. Effects are appended in the order in which to perform
-    /// them. An event that completes nothing in flight (a late response) moves at most the committed cursor.
+    /// Processes one event; `now_ms` is a monotonic clock's reading. Effects are appended in the order in which to
+    /// perform them. An event that completes nothing in flight (a late response) moves at most the committed cursor.
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::Started { cursor } => {
@@ -307,7 +307,7 @@ impl Stream {
         }
     }
 
-    /// Takes the result of a proposal, the current cursor: every batch that it covers is applied, whichever node
+    /// Processes the result of a proposal, the current cursor: every batch that it covers is applied, whichever node
     /// proposed it.
     fn take_applied(&mut self, now_ms: u64, number: u64, cursor: Cursor, effects: &mut Vec<Effect>) {
         let Phase::Running(pipeline) = &mut self.phase else { return };
@@ -320,7 +320,7 @@ impl Stream {
             pipeline.in_flight.pop_front();
         }
         if pipeline.is_in_flight(number) {
-            // It followed what was proposed before it and was ignored. Back off, to avoid a tight loop over one
+            // The batch followed the previous proposal, but was ignored. Back off, to avoid a tight loop over one
             // proposal.
             return self.back_off(
                 now_ms,
@@ -377,7 +377,7 @@ impl Stream {
 
     fn hold(&mut self, now_ms: u64, reason: HoldReason, effects: &mut Vec<Effect>) {
         let after_ms = match &reason {
-            // Time does fix this one if the clock is only slightly ahead.
+            // Waiting does fix this failure if the clock is only slightly ahead.
             HoldReason::Skewed { ahead_ms } => (*ahead_ms).clamp(BACKOFF_MS_MIN, HELD_RETRY_MS),
             _ => HELD_RETRY_MS,
         };

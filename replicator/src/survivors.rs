@@ -1,7 +1,7 @@
 //! What the survivors of a lost datacenter have of it: where its logs end, and how much of each volume is left.
 //!
 //! A log ends at the last entry that any survivor has, and a volume at the longest verified mirror (`one-adopter`). The
-//! end is final once every survivor takes nothing more from the lost datacenter itself, and all have the same entries:
+//! end is final once no survivor accepts anything more from the lost datacenter itself, and all have the same entries:
 //! they pull them from each other (`any-member-relays`). Pure: the shell fetches the reports.
 //!
 //! Invariants: a survivor that has not reported is never left out; an end never moves back.
@@ -18,11 +18,11 @@ const MIRRORS_MIN: usize = 2;
 /// What one survivor has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remains {
-    /// It takes nothing more from the lost datacenter itself.
+    /// The survivor accepts nothing more from the lost datacenter itself.
     pub is_given_up: bool,
     /// How far it has applied the lost logs.
     pub applied: BTreeMap<PartitionId, LogPosition>,
-    /// Everything that was stamped at or below this is among that.
+    /// The applied entries include everything that was stamped at or below this.
     pub through: Timestamp,
     /// The verified lengths of its mirrors, in bytes.
     pub mirrors: BTreeMap<VolumeId, u64>,
@@ -31,9 +31,9 @@ pub struct Remains {
 /// Why there is no agreement yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Difference {
-    /// It has not reported.
+    /// The survivor has not reported.
     Silent(DatacenterId),
-    /// It may still receive something from the lost datacenter itself.
+    /// The survivor may still receive something from the lost datacenter itself.
     NotGivenUp(DatacenterId),
     /// Another survivor has more of a log.
     Behind { datacenter: DatacenterId, partition: PartitionId, entries: u64 },
@@ -44,7 +44,7 @@ pub enum Difference {
 pub struct Survivors(pub BTreeMap<DatacenterId, Option<Remains>>);
 
 impl Survivors {
-    /// What prevents an agreement; empty if there is none.
+    /// The differences that prevent an agreement; empty if there are none.
     pub fn differences(&self) -> Vec<Difference> {
         self.differences_planted(Sound)
     }
@@ -75,7 +75,7 @@ impl Survivors {
         found
     }
 
-    /// The last entry of each log that any survivor has; without partitions of which no entry has arrived.
+    /// The last entry of each log that any survivor has. Partitions from which no entry has arrived are omitted.
     pub fn ends(&self) -> BTreeMap<PartitionId, OriginCursor> {
         let mut ends: BTreeMap<PartitionId, OriginCursor> = BTreeMap::new();
         for (partition, position) in self.reported().flat_map(|remains| &remains.applied) {
@@ -108,7 +108,7 @@ impl Survivors {
     }
 
     /// The volumes that `own` has to mirror too, so that each has two mirrors. From the same reports every survivor
-    /// comes to the same distribution; while one has not reported, nothing is given to anybody.
+    /// computes the same assignment. No volume is assigned until all survivors have reported.
     pub fn further_mirrors(&self, own: DatacenterId) -> Vec<VolumeId> {
         if self.0.values().any(Option::is_none) {
             return Vec::new();

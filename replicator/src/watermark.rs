@@ -66,7 +66,8 @@ pub struct DataWatermark<P: Plant = Sound> {
     meta: Timestamp,
     registry_closed: Timestamp,
     volumes: BTreeMap<VolumeId, MirrorProgress>,
-    /// What each volume that counts bounds the watermark by: the least of many is needed with every change of one.
+    /// The bound that each counted volume puts on the watermark. Sorted, because the least bound is needed whenever one
+    /// changes.
     bounds: BTreeSet<(Timestamp, VolumeId)>,
 }
 
@@ -90,9 +91,9 @@ impl<P: Plant> DataWatermark<P> {
         self.advance();
     }
 
-    /// Takes a report of the source. A volume that it does not name stays counted as last reported. A volume that is
-    /// newly mirrored here counts from zero (closed-before-watermark); call `have` after this to report what is here of
-    /// it.
+    /// Records a report of the source. A volume that it does not name stays counted as last reported. A volume that is
+    /// newly mirrored here counts from zero (closed-before-watermark); call `have` after this to report how much of it
+    /// is stored here.
     pub fn report(&mut self, report: &RegistryReport) {
         for volume in &report.volumes {
             if self.plant.has(Planted::UnknownVolumeIgnored) && !self.volumes.contains_key(&volume.volume) {
@@ -114,8 +115,8 @@ impl<P: Plant> DataWatermark<P> {
     }
 
     /// Goes back to `committed`, because mirrors that were not counted so far are counted from now on
-    /// (closed-before-watermark). What the datacenter has committed stays true: it counted them on the nodes that held
-    /// them.
+    /// (closed-before-watermark). What the datacenter has committed stays true, because it counted these mirrors on the
+    /// nodes that held them.
     pub fn restart(&mut self, committed: Timestamp) {
         self.value = self.value.min(committed);
     }

@@ -209,7 +209,7 @@ impl Cluster {
             .output()?;
         check(&output)?;
         self.read_ready_file()?;
-        // These nodes have no load balancer that needs the notice.
+        // These nodes have no load balancer that needs advance notice of a shutdown.
         self.nodes().iter().try_for_each(|node| set_timing(self, node, "stop_notice_ms", 0))
     }
 

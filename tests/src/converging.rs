@@ -18,8 +18,8 @@ pub const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
 /// Within this time a broken link is detected and shown: the timeout of a long poll is 15 s, and that of a status
 /// request 5 s.
 pub const NOTICE_DEADLINE: Duration = Duration::from_secs(30);
-/// Maximum time from the heal until everything is everywhere: pauses of at most 5 s, and a timeout that was running at
-/// the heal.
+/// Maximum time from the heal until everything is fully replicated: pauses of at most 5 s, and a timeout that was
+/// running at the heal.
 pub const CONVERGE_DEADLINE: Duration = Duration::from_secs(30);
 /// Timeout of one `replication wait`.
 const WAIT_TIMEOUT: &str = "5s";
@@ -48,7 +48,7 @@ pub async fn replicate(cluster: &Cluster, asked: &str, origins: &[&str], destina
     }
 }
 
-/// Waits until so many more requests were served, or a client has found a fault.
+/// Waits until `more` further requests were served, or a client has found a fault.
 ///
 /// # Errors
 /// The traffic does not get that far in time.
@@ -61,7 +61,7 @@ pub async fn served(traffic: &Traffic, journal: &Journal, more: u64) -> Result<(
 /// Requests the status of a datacenter until it shows what is expected, or a client has found a fault.
 ///
 /// # Errors
-/// It never does; the error contains its last status.
+/// The status never shows it. The error contains the last status.
 pub async fn shown(
     cluster: &Cluster,
     asked: &str,
@@ -92,8 +92,8 @@ pub fn is_relayed(screen: &ReplicationScreen, from: &str, to: &str) -> Result<bo
     Ok(screen.lag(from, to)?.state == "relayed")
 }
 
-/// Waits until everything is everywhere. Then checks that all datacenters list and contain the same, that each key has
-/// the value of its last writer, and that every datacenter reports a status without problems.
+/// Waits until everything is fully replicated. Then checks that all datacenters list and contain the same, that each
+/// key has the value of its last writer, and that every datacenter reports a status without problems.
 ///
 /// # Errors
 /// The differences, with the keys.
@@ -122,7 +122,7 @@ pub async fn converge(cluster: &Cluster, bucket: &'static str, journal: &Journal
     Ok(())
 }
 
-/// Waits until every datacenter reports that everything is well; returns their reports.
+/// Waits until every datacenter reports a healthy status; returns their reports.
 ///
 /// # Errors
 /// One of them never does; the error contains its last status.

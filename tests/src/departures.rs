@@ -10,9 +10,9 @@ use crate::{Cluster, command_at};
 /// How long the command and its repetitions may take on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Forgets lost datacenters by a command at `asked`, and returns what it prints for the last one. It is repeated while
-/// the links to a datacenter still count as working. The lists of lost writes are `NAME-lost.jsonl` in the directory of
-/// the cluster.
+/// Forgets lost datacenters by a command at `asked`, and returns its output for the last one. The command is repeated
+/// while the links to a datacenter still count as working. The lists of lost writes are `NAME-lost.jsonl` in the
+/// directory of the cluster.
 ///
 /// # Errors
 /// The command fails for another reason, or does not end.

@@ -274,7 +274,7 @@ impl Load {
         Self { stop, failed, trouble, ledger: Arc::clone(ledger), tasks }
     }
 
-    /// Waits until so many more mutations are acknowledged, or a client has found a fault, which `finish` returns.
+    /// Waits until `more` further mutations are acknowledged, or a client has found a fault, which `finish` returns.
     ///
     /// # Errors
     /// The load does not get that far in time.

@@ -15,7 +15,7 @@ use crate::s3::{S3, object_path};
 const KEYS: u64 = 500;
 const BODY_SIZE: usize = 1024;
 const LARGE_SIZE: usize = 6 << 20;
-/// One of so many requests transfers a large object.
+/// One in this many requests transfers a large object.
 const LARGE_EVERY: u64 = 400;
 /// Number of clients that measure the capacity of a server.
 const CAPACITY_CLIENTS: u64 = 16;
@@ -79,7 +79,7 @@ impl OpenLoop {
         Ok(count as f64 / time.as_secs_f64())
     }
 
-    /// Sends so many requests a second for some time.
+    /// Sends `per_second` requests a second for the duration `time`.
     pub async fn run(&self, per_second: f64, time: Duration) -> Result<Served> {
         let (begun, mut running, mut served) = (Instant::now(), JoinSet::new(), Served::default());
         for number in 0..(per_second * time.as_secs_f64()) as u64 {

@@ -1,4 +1,4 @@
-//! A network of a test's own, in which one node can be partitioned from the others: TCP and gossip between them are
+//! A private network for a test, in which one node can be partitioned from the others: TCP and gossip between them are
 //! lost, while clients can still reach both sides.
 //!
 //! The test runs itself again inside a network namespace (unshare). There it may set packet filters (iptables), which
@@ -99,7 +99,7 @@ impl Parting {
         let Self { own, others } = self;
         drop_packets("tcp", "--dports", &others.tcp, &["--gid-owner", GROUP])?;
         drop_packets("udp", "--dports", &others.udp, &["--gid-owner", GROUP])?;
-        // Its responses to requests of the others, and their requests.
+        // Drop the node's responses to the other nodes, and their requests.
         drop_packets("tcp", "--sports", &own.tcp, &["--gid-owner", GROUP])?;
         drop_packets("tcp", "--dports", &own.tcp, &["!", "--gid-owner", GROUP])?;
         drop_packets("udp", "--dports", &own.udp, &["!", "--gid-owner", GROUP])

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::machine::Lacking;
 
-/// The commit that it is built from.
+/// The commit that the previous release is built from.
 const COMMIT: &str = include_str!("../previous-release");
 
 /// # Errors

@@ -33,11 +33,11 @@ pub struct Found {
 /// Which keys are compared with LIST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// All: no more changes arrive from other datacenters.
+    /// All keys: no more changes arrive from other datacenters.
     Everything,
-    /// Those that only this datacenter's clients mutate; entries of others may arrive at any moment.
+    /// The keys that only this datacenter's clients mutate. Entries of other datacenters may arrive at any moment.
     Own,
-    /// None. Bytes that are only in other datacenters need not be readable, because these are down.
+    /// No keys. Bytes that are only in other datacenters need not be readable, because those datacenters are down.
     Alone,
 }
 

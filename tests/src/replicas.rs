@@ -1,4 +1,4 @@
-//! Compares the files of a datacenter's replicas byte for byte, but for deleted needles whose space was returned.
+//! Compares the files of a datacenter's replicas byte for byte, except for deleted needles whose space was returned.
 //!
 //! Invariants: a volume that is still changing, a missing file and a short one do not count as equal; differences are
 //! named.
@@ -47,7 +47,7 @@ pub fn data_file(cluster: &Cluster, node: &str, volume: &Value) -> Result<PathBu
 /// number of replicas that were compared with another one.
 ///
 /// # Errors
-/// What still differs after the timeout.
+/// Some replicas still differ after the timeout.
 pub async fn replicas_become_equal(cluster: &Cluster, node: &str) -> Result<usize> {
     let (mut compared, mut differs) = (0, None);
     let waited = wait_until("equal replicas", SETTLE_DEADLINE, async || match compare(cluster, node) {
@@ -66,7 +66,8 @@ pub async fn replicas_become_equal(cluster: &Cluster, node: &str) -> Result<usiz
     }
 }
 
-/// Clears in all files what is in a gap of any: each node returns the space of deleted needles on its own.
+/// Clears in all files every range that is a gap in any of them, because each node returns the space of deleted needles
+/// independently.
 fn clear_gaps(files: &mut [(String, Vec<u8>)]) {
     let gaps: Vec<Range<usize>> = files.iter().flat_map(|(_, bytes)| gaps(bytes)).collect();
     for (_, bytes) in files {

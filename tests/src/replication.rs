@@ -26,7 +26,7 @@ pub struct Lag {
     pub reason: String,
 }
 
-/// What would be lost with a datacenter.
+/// The data that would be lost if a datacenter were destroyed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exposure {
     pub writes_without_copy: u64,
@@ -90,7 +90,7 @@ impl ReplicationScreen {
         })
     }
 
-    /// What would be lost with a datacenter, according to this status.
+    /// The data that would be lost if a datacenter were destroyed, according to this status.
     ///
     /// # Errors
     /// The status does not contain it.

@@ -273,7 +273,7 @@ pub struct Rivals {
 }
 
 impl Rivals {
-    /// Starts so many clients in each datacenter; each pauses for `pause` between two requests.
+    /// Starts the given number of clients in each datacenter; each pauses for `pause` between two requests.
     pub fn start(
         cluster: &Cluster,
         rivalry: &Arc<Rivalry>,

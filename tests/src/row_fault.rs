@@ -15,11 +15,11 @@ const MEMORY_BYTES: usize = 8 << 20;
 /// What happens to a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowFault {
-    /// It is gone.
+    /// The row is removed.
     Lost,
-    /// Its checksum fails.
+    /// The row's checksum fails.
     Damaged,
-    /// It is intact and says something else: another ETag.
+    /// The row is intact but has another ETag.
     Changed,
 }
 
@@ -34,7 +34,7 @@ pub async fn spoil_row(data: &Path, partitions: u16, key: &str, fault: RowFault)
     for group in (0..partitions).map(|partition| GroupId::partition(PartitionId(partition))) {
         let mut found = None;
         store.view(group).scan(b"o", b"p", &mut |row, value| {
-            // Behind the letter and the bucket is the key.
+            // The key follows the prefix letter and the bucket id.
             if row.get(17..) == Some(&end) {
                 found = Some((row.to_vec(), value.to_vec()));
             }

@@ -23,7 +23,7 @@ const BUCKET: &str = "pressed";
 const CLIENTS: u64 = 16;
 /// Maximum lag of W_data during the load, as the status shows it.
 const LAG_MAX: Duration = Duration::from_secs(5);
-/// Maximum time after the load until everything is everywhere.
+/// Maximum time after the load until everything is fully replicated.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 const NOTICE_DEADLINE: Duration = Duration::from_secs(30);
 const METRIC: &str = "meridian_replication_backpressure_seconds";
@@ -172,7 +172,7 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
     const BYTES_PER_SECOND: u64 = 1 << 20;
     /// The clients would write three times as much as the link can carry.
     const PAUSE: Duration = Duration::from_millis(300);
-    /// As the status shows it, including the age of the last report, which is sent every second.
+    /// Maximum lag as the status shows it. It includes the age of the last report, which is sent every second.
     const NARROW_LAG_MAX: Duration = Duration::from_secs(8);
     let _machine = MACHINE.lock().await;
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;

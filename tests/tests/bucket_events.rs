@@ -1,6 +1,6 @@
 //! Events of buckets (`events-wait-for-accept`), with real processes and an HTTP receiver in the test: every change is
-//! reported by the datacenter that took it, in order, also when the receiver or the datacenter was away, or when leaders
-//! change.
+//! reported by the datacenter that accepted it, in order, even if the receiver or the datacenter was down, or if
+//! leaders change.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -184,7 +184,7 @@ async fn every_change_reaches_the_webhook_from_the_datacenter_that_took_it() -> 
     receiver.until_events("in/a+b", &[(put, "dc-a"), (put, "dc-b"), (removed, "dc-b")]).await?;
     ensure!(receiver.of_key("out").await.is_empty());
 
-    // The receiver has a problem: its events wait, and everybody can see that.
+    // The receiver fails: its events wait, and the backlog is visible.
     receiver.set_status(StatusCode::SERVICE_UNAVAILABLE);
     for number in 0..20 {
         a.put(BUCKET, &format!("in/{number}"), "x").await?;
@@ -197,7 +197,7 @@ async fn every_change_reaches_the_webhook_from_the_datacenter_that_took_it() -> 
     let (_, metrics) = cluster.get("dc-a", "/metrics").await?;
     ensure!(metrics.contains("meridian_events_failed_requests_total{webhook=\"orders\"}"), "{metrics}");
 
-    // It outlives the datacenter's process.
+    // The backlog survives a kill of the datacenter's process.
     cluster.kill("dc-a")?;
     receiver.set_status(StatusCode::OK);
     cluster.spawn("dc-a")?;

@@ -1,5 +1,5 @@
-//! What the web console needs from a node: its files, S3 at the REST port, and the figures that no command shows.
-//! tests/clients/test_console.py uses the pages in a browser.
+//! The parts of a node that the web console needs: its files, S3 at the REST port, and the figures that no command
+//! shows. tests/clients/test_console.py uses the pages in a browser.
 
 use std::time::Duration;
 

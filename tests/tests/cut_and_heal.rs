@@ -91,7 +91,7 @@ async fn a_partition_of_two_datacenters_is_reported_by_the_third_and_recovers() 
             && is_ok(screen, "dc-b", "dc-a")?)
     };
     shown(cluster, "dc-b", &traffic, is_shown).await?;
-    // The third has everything of both, and both have everything of the third.
+    // The third datacenter has all writes of the other two, and they have all of its writes.
     replicate(cluster, "dc-b", &["dc-a", "dc-c"], &["dc-b"]).await?;
     replicate(cluster, "dc-b", &["dc-b"], &["dc-a", "dc-c"]).await?;
     linked.heal();

@@ -1,5 +1,5 @@
-//! A cluster gets another datacenter while clients work: everything that was there before appears in it, no request
-//! fails elsewhere, and it takes writes as soon as it is a member.
+//! A datacenter is added to a cluster while clients work. All existing data appears in it, no request fails elsewhere,
+//! and it accepts writes as soon as it is a member.
 //!
 //! `MERIDIAN_TEST_FULL=1` begins with 100,000 objects.
 
@@ -19,15 +19,15 @@ use tokio::task::JoinSet;
 const BUCKET: &str = "before";
 const VERSIONED: &str = "versions";
 const NEW: &str = "dc-d";
-/// Those of the objects that are deleted again before the datacenter is added.
+/// Number of objects that are deleted again before the datacenter is added.
 const DELETED: usize = 40;
-/// Requests of the test itself at once.
+/// Number of concurrent requests of the test itself.
 const REQUESTS_AT_ONCE: usize = 16;
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(300);
-/// A client's pause between two writes: the test is about what arrives, and not about speed.
+/// A client's pause between two writes. The test checks replication and not speed.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The ports of the new datacenter lie behind those of the first one's only node, in the range that the test has
+/// The ports of the new datacenter come after those of the first datacenter's only node, in the range that the test has
 /// reserved.
 const PORTS_BEHIND: u16 = 50;
 
@@ -50,7 +50,8 @@ fn body(key: &str, round: usize) -> Bytes {
     format!("{key} in round {round} ").repeat(200).into()
 }
 
-/// Until all datacenters understand the rows of datacenters, and have exchanged their cluster maps, none can be added.
+/// Until all datacenters understand the rows of datacenters, and have exchanged their cluster maps, no datacenter can
+/// be added.
 async fn wait_for_level(cluster: &Cluster) -> Result<()> {
     let is_in_force = async || {
         let status = json_at(cluster, "dc-a", &["status"]).await;
@@ -126,7 +127,7 @@ impl Clients {
         wait_until("further writes", SETTLED, async || self.writes.load(Ordering::Relaxed) >= target).await
     }
 
-    /// What each key contains; deleted keys are missing.
+    /// Returns the content of each key; deleted keys are missing.
     async fn end(mut self) -> Result<BTreeMap<String, usize>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut written = BTreeMap::new();
@@ -137,8 +138,8 @@ impl Clients {
     }
 }
 
-/// What exists before: objects, deleted ones, versions, a user, and an upload in progress. Returns the upload with the
-/// ETag of its part.
+/// Creates the initial data: objects, deleted ones, versions, a user, and an upload in progress. Returns the upload
+/// with the ETag of its part.
 async fn prepare(cluster: &Cluster) -> Result<(String, String)> {
     let a = cluster.s3("dc-a");
     a.create_bucket(BUCKET).await?;
@@ -236,7 +237,7 @@ async fn a_datacenter_joins_under_load_and_has_everything() -> Result<()> {
     clients.write_more(100).await?;
     let written = clients.end().await.context("a request failed while a datacenter joined")?;
 
-    // It takes writes, which reach the others.
+    // The new datacenter accepts writes, which reach the others.
     let (a, d) = (cluster.s3("dc-a"), cluster.s3(NEW));
     d.put(BUCKET, "written in d", "new").await?;
     let listing = format!("{}?uploadId={upload}", object_path(BUCKET, "upload"));
@@ -285,7 +286,7 @@ async fn a_datacenter_is_added_only_when_every_other_one_knows_it() -> Result<()
     ensure!(!cluster.directory().join("dc-c").exists(), "its directory is there");
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
-    // The same command goes on.
+    // Repeating the command continues the operation.
     let added = json(&cluster, &["dc", "add", "dc-c", "--port-base", &ports])?;
     ensure!(added["id"] == 3, "{added}");
     let again = cluster.cli(&["dc", "add", "dc-b", "--port-base", &ports])?;

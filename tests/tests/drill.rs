@@ -20,19 +20,19 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
 const BUCKET: &str = "drilled";
-/// Its home is the datacenter that is cut off.
+/// A bucket whose home is the datacenter that is cut off.
 const HOMELY: &str = "homely";
 const WRITERS: u64 = 4;
 const WRITES_MIN: u64 = 300;
-/// Of every byte to and from the datacenter, so that there are writes to lose.
+/// Delay of every byte to and from the datacenter, so that there are writes to lose.
 const DELAY: Duration = Duration::from_millis(150);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(150_000).expect("it is not 0");
 /// Stamps and the times of the test are read from the same clock, with a resolution of a millisecond.
 const MARGIN_MS: u64 = 5;
-/// More would be refused, which looks like a loss.
+/// More concurrent reads would be refused, which would look like a loss.
 const READS_AT_ONCE: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Before the keys are read again. All written keys are read twice from both survivors.
+/// Pause before the keys are read again. All written keys are read twice from both survivors.
 const PAUSE: Duration = Duration::from_secs(2);
 const SETTLED: Duration = Duration::from_secs(120);
 
@@ -159,12 +159,12 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
     wait_until("the cut", DEADLINE, is_cut).await?;
     // Slow links would deliver bytes for seconds after their ends were closed.
     linked.around("dc-a").for_each(|link| link.reset());
-    // It is only its links that are closed.
+    // Only the datacenter's links are closed, so it still accepts writes.
     let seen = counted.load(Ordering::Relaxed);
     wait_until("writes go on", DEADLINE, async || counted.load(Ordering::Relaxed) > seen + WRITERS).await?;
     stop.store(true, Ordering::Relaxed);
     let writes: Vec<Write> = writers.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
-    // Each read of bytes that are not there would wait for the slow link.
+    // Each read of missing bytes would wait for the slow link.
     for link in linked.around("dc-a") {
         for direction in Direction::BOTH {
             link.set_delay(direction, Duration::ZERO);
@@ -210,7 +210,7 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
     Ok(())
 }
 
-/// An auditor gets one report in two forms.
+/// Checks that the report for an auditor is written in two formats.
 fn check_files(reports: &Path) -> Result<()> {
     let files = std::fs::read_dir(reports)?.map(|file| Ok(file?.path())).collect::<Result<Vec<_>>>()?;
     let text = |ending: &str| {
@@ -223,7 +223,7 @@ fn check_files(reports: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Each datacenter has two nodes: both close their links.
+/// Each datacenter has two nodes, and both nodes close their links.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_datacenter_heals_by_itself_when_the_command_dies() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, nodes: 2, ..ClusterOptions::new(Shape::Nodes) };

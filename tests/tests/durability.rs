@@ -1,5 +1,5 @@
 //! Acknowledged writes are durable: after kills, failed syncs and power failures, exactly the acknowledged writes are
-//! there.
+//! present.
 //!
 //! Real processes under a load of every kind of mutation; after each fault, the ledger determines which values may be
 //! read. Faults that need more than a user's rights (strace, a loop mount) are visibly skipped on machines that do not
@@ -66,7 +66,7 @@ async fn read_back_locally(cluster: &Cluster, ledger: &Arc<Ledger>, replicated: 
     Ok(())
 }
 
-/// Waits until everything acknowledged is everywhere; returns when the wait began.
+/// Waits until everything acknowledged is fully replicated. Returns the moment at which the wait began.
 fn replicate(cluster: &Cluster, ledger: &Ledger) -> Result<Moment> {
     let began = ledger.now();
     cluster.wait_replicated(&cluster.datacenters().join(","), &[])?;
@@ -199,7 +199,7 @@ async fn mutations_of_every_kind(
 }
 
 /// failed-sync-is-final: nothing is acknowledged after the first failed sync, and everything acknowledged before is
-/// there after a restart.
+/// present after a restart.
 async fn nothing_is_acknowledged_after(test: &str, fault: FailedSync) -> Result<()> {
     if let Err(why) = SyncFault::check() {
         skipped(test, &why);
@@ -353,7 +353,8 @@ async fn acknowledged_writes_survive_a_power_cut_of_all_nodes() -> Result<()> {
         ledger.settle();
         disk.restore().await?;
         if cut == 1 {
-            // What a completed wait has guaranteed for dc-b is there, even though the other datacenter is down.
+            // The writes that a completed wait has guaranteed for dc-b are present, even though the other datacenter is
+            // down.
             cluster.spawn("dc-b")?;
             cluster.wait_ready().await?;
             read_back(&cluster.s3("dc-b"), BUCKET, "dc-b", &ledger, replicated, Scope::Alone)

@@ -171,7 +171,7 @@ async fn parts_and_copies_use_the_requested_encryption() -> Result<()> {
         }
         if name == "customer" {
             let part_path = format!("{path}?partNumber=1&uploadId={upload}");
-            // A small one: it is refused before its body is read, and the connection is closed.
+            // The part is small, because the request is refused before its body is read, and the connection is closed.
             let without = s3.call(Method::PUT, &part_path, &[], parts[1].clone()).await?;
             assert_eq!(code(&without), (400, "InvalidRequest".to_owned()));
         }

@@ -1,6 +1,6 @@
 //! Datacenters are compared with each other: changed, damaged and lost rows and changed bytes are found, named by their
-//! keys and repaired, whichever datacenter compares. What has not arrived yet is no difference, and is listed as
-//! backlog.
+//! keys and repaired, whichever datacenter compares. Writes that have not arrived yet do not count as differences, and
+//! are listed as backlog.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -15,9 +15,9 @@ use serde_json::Value;
 const BUCKET: &str = "kept";
 const OBJECTS: usize = 30;
 const PARTITIONS: u16 = 2;
-/// Inside the first needle of a volume.
+/// An offset inside the first needle of a volume.
 const IN_FIRST_NEEDLE: u64 = 64 + 500;
-/// The datacenters report their release to each other, on a busy machine.
+/// Timeout until the datacenters have reported their releases to each other, on a busy machine.
 const SETTLED: Duration = Duration::from_secs(90);
 
 fn body(index: usize) -> Bytes {
@@ -28,7 +28,7 @@ fn key(index: usize) -> String {
     format!("object-{index:02}")
 }
 
-/// Runs `replication verify`. Returns whether all is equal, and what the command shows.
+/// Runs `replication verify`. Returns whether all is equal, and the command's output.
 fn verify(cluster: &Cluster, node: &str, more: &[&str]) -> Result<(bool, Value)> {
     let output = cluster.cli_at(node, &[&["replication", "verify", "--json"], more].concat())?;
     let listing = serde_json::from_slice(&output.stdout);
@@ -147,7 +147,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_has_not_arrived_is_listed_by_key_and_is_no_difference() -> Result<()> {
     let mut cluster = filled().await?;
-    // What dc-b has is known from its last report.
+    // The progress of dc-b is known from its last report.
     wait_until("a report of everything so far", SETTLED, async || {
         let output = cluster.cli_at("dc-a", &["replication", "backlog", "--to", "dc-b"]);
         output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("has everything"))
@@ -180,7 +180,7 @@ async fn what_has_not_arrived_is_listed_by_key_and_is_no_difference() -> Result<
 
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
-    // While it catches up, nothing of this is a difference.
+    // While dc-b catches up, none of these writes counts as a difference.
     let (_, listing) = verify(&cluster, "dc-b", &["--now"])?;
     ensure!(differences(&listing).is_empty(), "{listing:#}");
     cluster.wait_replicated("dc-b", &[])?;

@@ -1,4 +1,4 @@
-//! Blobs with a time to live, over real processes: they are gone in every datacenter when it is over, and their volume
+//! Blobs with a time to live, over real processes: they disappear in every datacenter when it expires, and their volume
 //! is dropped as a whole.
 
 use std::time::{Duration, Instant};
@@ -53,7 +53,7 @@ async fn expired_blobs_are_gone_and_their_volume_is_dropped_in_every_datacenter(
     let is_written = async || {
         first = assign(&a, "?ttl=8s").await.unwrap_or_default();
         written = Instant::now();
-        // Without a time to live, that of the fid counts.
+        // A write without a time to live uses that of the fid.
         put(&a, &first, "expires").await.is_ok_and(|status| status == StatusCode::CREATED)
             && has_ttl(&cluster, &first, 8000).unwrap_or(false)
     };

@@ -1,7 +1,7 @@
-//! A datacenter is destroyed under load and forgotten. The list of lost writes is exactly what the clients know: every
-//! acknowledged write that is not in it and older than the time that the command names is there, and every key that is
-//! in it has the older version that the list promises. The destroyed datacenter, started again, takes no writes and
-//! says why.
+//! A datacenter is destroyed under load and forgotten. The list of lost writes must match the clients' records exactly.
+//! An acknowledged write must exist if it is not listed and is older than the time that the command reports. Every
+//! listed key must have the older version that the list names. When the destroyed datacenter is started again, it
+//! refuses writes and reports the reason.
 //!
 //! Its links are slow, so that entries arrive before their bytes. The expected result comes from the clients alone.
 
@@ -77,7 +77,8 @@ async fn write(
     (acknowledged, None)
 }
 
-/// The number of the write that a survivor shows; `None` for nothing. An error is a read that is neither.
+/// The number of the write that a survivor shows; `None` if the key does not exist. Any other result of the read is an
+/// error.
 async fn found(s3: &S3, key: &str) -> Result<Option<u64>> {
     let response = s3.call(Method::GET, &object_path(BUCKET, key), &[], Bytes::new()).await?;
     match response.status {
@@ -128,14 +129,14 @@ async fn the_list_of_lost_writes_is_what_the_clients_know() -> Result<()> {
     ensure!(!listed.is_empty(), "no write was lost with its bytes: the links were not slow enough to show anything");
     check(cluster, &writes, &unknown, (&listed, &summary)).await?;
 
-    // The survivors go on alone: nothing waits for the lost one any more.
+    // The survivors continue alone: nothing waits for the lost datacenter any more.
     cluster.s3("dc-c").put(BUCKET, "after", "written after the loss").await?;
     replicate(cluster, "dc-b", &SURVIVORS, &SURVIVORS).await?;
     let screen = ReplicationScreen::of(cluster, "dc-b").await?;
     ensure!(screen.value()["datacenters"].as_array().is_some_and(|rows| rows.len() == 2), "{screen}");
     linked.heal();
     it_returns_without_writes(&mut linked.cluster).await?;
-    // It knows that also when it starts without a link to the others.
+    // dc-a also knows that it was forgotten when it starts without a link to the others.
     linked.cluster.kill("dc-a")?;
     linked.around("dc-a").for_each(LinkControl::cut);
     linked.cluster.spawn("dc-a")?;
@@ -176,7 +177,8 @@ async fn objects_that_one_survivor_has_are_copied_to_another() -> Result<()> {
     Ok(())
 }
 
-/// dc-a reaches no other datacenter. One of them can't be given up there, because the other one may still reach it.
+/// dc-a reaches no other datacenter. It must refuse to forget one of them, because the third datacenter may still reach
+/// that one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_datacenter_without_links_gives_up_no_single_one() -> Result<()> {
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
@@ -197,8 +199,8 @@ async fn a_datacenter_without_links_gives_up_no_single_one() -> Result<()> {
     replicate(cluster, "dc-c", &ALL, &ALL).await.map(drop)
 }
 
-/// One of two datacenters is destroyed, and nodes of the other one leave afterwards: each is the only one with the
-/// mirrors that it holds.
+/// One of two datacenters is destroyed, and nodes of the surviving one are removed afterwards. Each of these nodes
+/// holds the only copy of its mirrors.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_datacenter_loses_nothing_when_its_nodes_leave() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, nodes: 3, code: Some("100"), ..ClusterOptions::new(Shape::Nodes) };
@@ -249,13 +251,13 @@ async fn check(
         );
         let known = writes.iter().rfind(|write| write.ended_ms + STAMP_MARGIN_MS < known_until_ms);
         match listed.get(key) {
-            // Every write that the others know is there, or a later one.
+            // Every write that the others know must exist, or be replaced by a later one.
             None => {
                 let expected = known.map(|write| write.number);
                 ensure!(shown >= expected, "{key} is {shown:?}, and not in the list; {expected:?} is known");
                 untraced += writes.iter().filter(|write| Some(write.number) > shown).count();
             }
-            // The listed write is lost, and the key has what the list says.
+            // The listed write is lost, and the key has the version that the list names.
             Some(line) => {
                 let lost = writes.iter().find(|write| line["etag"] == write.etag.as_str());
                 let lost = lost.map(|write| write.number).or(unknown.get(key).copied());

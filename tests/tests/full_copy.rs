@@ -1,6 +1,6 @@
-//! A datacenter that was away for longer than the logs of the others reach back: both sides went on, and both have cut
-//! their logs. Each copies the metadata of the other, through restarts of the source and of the destination. Then all
-//! have the same, and nothing that was deleted has returned.
+//! A datacenter is cut off for longer than the others retain their logs. Both sides continue to write, and both
+//! truncate their logs. Each side then copies the other's metadata, while the source and the destination are restarted.
+//! In the end all datacenters have the same content, and nothing that was deleted has returned.
 //!
 //! Real processes; traffic between datacenters passes through proxies. `log.retain_bytes` is small, so that a few
 //! thousand writes are more than the logs keep.
@@ -21,7 +21,7 @@ const BUCKET: &str = "absence";
 const RETAIN_BYTES: i64 = 96 << 10;
 /// Writes that run at once.
 const WRITERS: usize = 24;
-/// The timeout of a cut: a member is away after 30 s, and the logs are looked at every 2 s.
+/// The timeout of a cut: a member counts as away after 30 s, and the logs are checked every 2 s.
 const CUT: Duration = Duration::from_secs(180);
 /// The timeout of a copy and of all logs, on a busy machine.
 const MERGED: Duration = Duration::from_secs(240);
@@ -126,7 +126,7 @@ async fn a_long_absence_is_merged_both_ways_and_no_delete_returns() -> Result<()
         }
     }
 
-    // From here on the logs are enough: a delete of one side reaches all, and the status shows no problem.
+    // From here on log replication is sufficient: a delete of one side reaches all, and the status shows no problem.
     let last = &old[900];
     c.delete(BUCKET, last).await?;
     for datacenter in ALL {

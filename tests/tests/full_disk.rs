@@ -15,7 +15,8 @@ use rustix::io::Errno;
 const BUCKET: &str = "full";
 /// Timeout until a node and the others notice that a disk is full, or has room again.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(60);
-/// The longest read, seals, searches for deleted data and the return of its space, on a busy machine.
+/// Timeout that covers the longest read, seals, searches for deleted data and the return of its space, on a busy
+/// machine.
 const RETURNED: Duration = Duration::from_secs(240);
 const WRITERS: usize = 8;
 const MIB: u64 = 1 << 20;
@@ -25,7 +26,7 @@ fn small_disk(test: &str) -> Option<PowerDisk> {
     PowerDisk::create().map_err(|why| skipped(test, &why)).ok()
 }
 
-/// Fills a disk except for so many bytes, with a file of this name.
+/// Fills a disk except for `free_bytes` bytes, with a file of this name.
 fn fill(disk: &Path, name: &str, free_bytes: u64) -> Result<PathBuf> {
     let path = disk.join(name);
     let file = std::fs::File::create(&path)?;
@@ -101,7 +102,7 @@ async fn a_nearly_full_disk_rejects_uploads_and_serves_everything_else() -> Resu
     holds(&s3, &["kept", "more"]).await
 }
 
-/// Another program takes every byte: the ballast is left for deletes, and when that is gone too, they wait.
+/// Another program fills the disk. The ballast leaves room for deletes. When that room is used up too, deletes wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_completely_full_disk_serves_reads_and_continues_by_itself() -> Result<()> {
     let Some(disk) = small_disk("a completely full disk") else { return Ok(()) };
@@ -221,7 +222,7 @@ async fn one_full_node_of_three_keeps_nobody_from_writing() -> Result<()> {
     let is_noticed = async || cluster.log(&full).contains("the disk is full");
     wait_until("the full disk being noticed", NOTICE_DEADLINE, is_noticed).await?;
     for (number, node) in nodes.iter().cycle().take(30).enumerate() {
-        // A client tries again after 503, while leads and volumes move to the others.
+        // A client tries again after 503, while leaderships and volumes move to the other nodes.
         let (s3, key) = (cluster.s3(node), number.to_string());
         let is_written = async || s3.put(BUCKET, &key, key.clone()).await.is_ok();
         wait_until(&format!("write {number} through {node}"), NOTICE_DEADLINE, is_written).await?;
@@ -248,7 +249,7 @@ async fn replication_to_a_full_disk_resumes_by_itself() -> Result<()> {
     reports(&cluster, "dc-b", "its disk is full").await?;
     let body = vec![7; 4 * MIB as usize];
     here.put(BUCKET, "new", body.clone()).await?;
-    // Its metadata arrives, and the bytes are read in the other datacenter.
+    // The object's metadata arrives, and the bytes are read in the other datacenter.
     let is_read = async || there.get(BUCKET, "new").await.is_ok_and(|found| found.is_some_and(|found| found == body));
     wait_until("a read of a missing copy", NOTICE_DEADLINE, is_read).await?;
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--timeout", "1s"];
@@ -257,8 +258,8 @@ async fn replication_to_a_full_disk_resumes_by_itself() -> Result<()> {
     cluster.wait_replicated("dc-b", &[])
 }
 
-/// The log of the metadata store finds no space, although there is some: the store can't go on, and the node starts
-/// again in its process.
+/// A write to the metadata store's log fails for lack of space, although the disk has room. The store can't continue,
+/// and the node restarts within its process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_found_no_space_is_opened_again_in_place() -> Result<()> {
     if let Err(why) = SyncFault::check() {
@@ -295,7 +296,7 @@ async fn a_store_that_found_no_space_is_opened_again_in_place() -> Result<()> {
     ensure!(cluster.pid("dc-a") == process, "the process was replaced");
     for key in &written {
         let mut found = None;
-        // The fault returns after as many writes, and so does the restart.
+        // The fault recurs after the same number of writes, and the node restarts again.
         let is_read = async || {
             found = s3.get(BUCKET, key).await.ok();
             found.is_some()

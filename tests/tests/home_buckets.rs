@@ -94,7 +94,7 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
         };
         let lost = responses.iter().filter(|response| response.status == StatusCode::PRECONDITION_FAILED);
         ensure!(lost.count() == 2, "round {round}: {responses:?}");
-        // The home has it already, although the test waited for no link.
+        // The home has the write already, although the test waited for no link.
         ensure!(b.get(BUCKET, &key).await? == Some(format!("by {winner}").into()), "round {round}");
         let etag = responses[winner].header("etag").context("an ETag")?.to_owned();
         let swapped = winners(&race(&all, BUCKET, &key, ("if-match", &etag)).await?);
@@ -273,8 +273,8 @@ async fn append(s3: &S3, key: &str, word: &str) -> Result<usize> {
     anyhow::bail!("{word} was never appended")
 }
 
-/// Whatever datacenter a client uses, it reads there what it has written (read-your-write-anywhere). The links are so
-/// slow that a response without a wait would always be too early.
+/// A client reads its own writes in whichever datacenter it uses (read-your-write-anywhere). The links are so slow that
+/// a response without a wait would always be too early.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> {
     let linked = start("dc-b").await?;
@@ -303,7 +303,7 @@ async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> 
         ensure!(s3.get(BUCKET, "copy").await?.as_deref() == Some(datacenter.as_bytes()));
     }
 
-    // Each append that was acknowledged is there once, and none that was refused.
+    // Each acknowledged append appears exactly once, and no refused append appears.
     let appends = all.iter().zip(ALL).map(|(s3, datacenter)| async move {
         let mut refused = 0;
         for round in 0..6 {

@@ -23,7 +23,7 @@ fn json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// The words of a command that names a source.
+/// The arguments of a command that names a source.
 fn source_words<'w>(words: &[&'w str], endpoint: &'w str, keys: (&'w str, &'w str)) -> Vec<&'w str> {
     let source = ["--from", endpoint, "--access-key", keys.0, "--secret-key", keys.1];
     [words, &source].concat()
@@ -95,7 +95,7 @@ async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
 
     new.wait_replicated("dc-b", &[])?;
 
-    // From now on clients use the new cluster. Everything is there, wherever its bytes are.
+    // From now on clients use the new cluster. Every object is visible, wherever its bytes are stored.
     let listed = a.list("plain", "").await?;
     assert_eq!(listed.len(), OBJECTS + 1);
     for (s3, number) in [(&a, OBJECTS - 1), (&b, OBJECTS - 2)] {
@@ -210,7 +210,7 @@ async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()>
     }
     let (endpoint, keys) = (there.endpoint().to_owned(), old.keys());
     wait_until_imports_are_known(&new).await?;
-    // At least seven seconds for everything.
+    // At this bandwidth the whole import takes at least seven seconds.
     json(&new, &source_words(&["import", "start", NAME, "--bandwidth", "2MiB"], &endpoint, keys))?;
     let imported = async |new: &Cluster| {
         let status = json(new, &["import", "status", NAME]).unwrap_or_default();
@@ -218,7 +218,7 @@ async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()>
     };
     wait_until("the first objects", SOON, async || imported(&new).await > 0).await?;
     old.freeze("dc-a")?;
-    // Each node in turn, so that the one that imports is among them.
+    // Each node is killed in turn, so that the importing node is among them.
     for node in new.nodes() {
         new.kill(&node)?;
         new.spawn(&node)?;
@@ -248,7 +248,7 @@ async fn an_import_ends_without_a_lost_source() -> Result<()> {
     }
     wait_until_imports_are_known(&new).await?;
     let (endpoint, keys) = (there.endpoint().to_owned(), old.keys());
-    // An object takes a quarter of an hour, but reads are not slowed down.
+    // Importing one object takes a quarter of an hour, but reads are not slowed down.
     json(&new, &source_words(&["import", "start", NAME, "--bandwidth", "1KiB"], &endpoint, keys))?;
     assert_eq!(here.get("lost", "a").await?.map(|body| body.len()), Some(1 << 20));
     old.kill_all()?;

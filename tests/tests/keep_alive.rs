@@ -5,7 +5,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, Shape, set_number};
 
-/// Takes much longer than a millisecond to copy, because all of it is hashed and synced.
+/// An object of this size takes much longer than a millisecond to copy, because all of it is hashed and synced.
 const SIZE: usize = 24 << 20;
 
 #[tokio::test(flavor = "multi_thread")]

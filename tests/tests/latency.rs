@@ -80,7 +80,7 @@ const DELAY: Duration = Duration::from_millis(10);
 async fn visible_after(a: &S3, b: &S3, round: usize) -> Result<(Duration, Duration)> {
     const PUTS: u64 = 2000;
     const PAUSE: Duration = Duration::from_millis(5);
-    /// One of so many writes is measured; the others are only load.
+    /// One in this many writes is measured; the others are only load.
     const SAMPLED: u64 = 5;
     const LOOK_PAUSE: Duration = Duration::from_millis(2);
     let mut writes = JoinSet::new();

@@ -1,5 +1,5 @@
-//! A datacenter leaves: `meridian dc remove` returns when everything that it had is stored in the others, also what it
-//! had to keep alone, and what it kept for others.
+//! A datacenter leaves: `meridian dc remove` returns when all its data is stored in the other datacenters. This
+//! includes the data that it alone stored, and its mirrors of other datacenters.
 
 use std::time::Duration;
 

@@ -97,7 +97,7 @@ async fn a_committed_home_reaches_all_datacenters_without_its_coordinator() -> R
     ensure!(creating.await?.is_err());
     cluster.spawn(COORDINATOR)?;
     cluster.wait_ready().await?;
-    // In the home, and from elsewhere through it.
+    // Writes succeed in the home, and from the other datacenters, which forward them to the home.
     for datacenter in ["dc-b", "dc-c", COORDINATOR] {
         let (s3, path) = (cluster.s3(datacenter), object_path("homely", datacenter));
         wait_until("writes being taken", TIMEOUT, async || {

@@ -111,12 +111,12 @@ async fn wait_retries_a_request_lost_with_its_connection() -> Result<()> {
     Ok(())
 }
 
-/// At first the origin can't be reached to request its current position, then the destination to request its progress.
+/// At first the request for the origin's current position fails, and then the request for the destination's progress.
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_succeeds_over_a_repeatedly_interrupted_link() -> Result<()> {
     const BREAKS: u32 = 40;
     const PAUSE: Duration = Duration::from_millis(50);
-    /// One direction: no request gets its response between two breaks.
+    /// Delay of one direction. With it, no request gets its response between two breaks.
     const DELAY: Duration = Duration::from_millis(100);
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     let cluster = &linked.cluster;

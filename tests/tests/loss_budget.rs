@@ -1,7 +1,7 @@
 //! Buckets with a loss budget (`loss-within-budget`), with real processes, links that stall, and a datacenter that is
-//! killed: between the oldest and the newest acknowledged write that it takes with it lies at most the budget.
+//! killed. The time between the oldest and the newest acknowledged write that is lost must not exceed the budget.
 //!
-//! `MERIDIAN_TEST_FULL=1` kills it 20 times.
+//! `MERIDIAN_TEST_FULL=1` kills the datacenter 20 times.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,13 +19,13 @@ use tokio::task::JoinSet;
 
 const BOTH: [&str; 2] = ["dc-a", "dc-b"];
 const GUARDED: &str = "guarded";
-/// Shows that more would be lost without a budget.
+/// A bucket without a budget, which shows that more would be lost without one.
 const PLAIN: &str = "plain";
 const WRITERS: u64 = 3;
 const BUDGET_MS: u64 = 2_000;
 /// Stamps and the times of the test are read from the same clock, with a resolution of a millisecond.
 const MARGIN_MS: u64 = 5;
-/// More would be refused, which looks like a loss.
+/// More concurrent reads would be refused, which would look like a loss.
 const READS_AT_ONCE: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -106,7 +106,7 @@ async fn lost(survivor: &S3, writes: Vec<Write>) -> Result<Vec<Write>> {
     Ok(lost)
 }
 
-/// How much later the newest of these writes began than the oldest was acknowledged.
+/// The time from the acknowledgement of the oldest of these writes to the start of the newest.
 fn span_ms(writes: &[Write], bucket: &str) -> u64 {
     let of_bucket = || writes.iter().filter(|write| write.bucket == bucket);
     let newest = of_bucket().map(|write| write.began_ms).max().unwrap_or_default();
@@ -128,7 +128,7 @@ async fn a_killed_datacenter_takes_no_more_than_the_budget_with_it() -> Result<(
             let bucket = if writer == WRITERS { PLAIN } else { GUARDED };
             writers.spawn(write(linked.cluster.s3("dc-a"), bucket, format!("{kill}/{writer}"), Arc::clone(&stop)));
         }
-        // The link stalls and recovers, and the datacenter dies in a stall of its own length.
+        // The link stalls and recovers, and the datacenter is killed during a further stall.
         for _ in 0..=random.below(2) {
             tokio::time::sleep(Duration::from_millis(300 + random.below(1_000))).await;
             linked.around("dc-a").for_each(LinkControl::cut);
@@ -137,7 +137,7 @@ async fn a_killed_datacenter_takes_no_more_than_the_budget_with_it() -> Result<(
         }
         tokio::time::sleep(Duration::from_millis(500 + random.below(1_000))).await;
         linked.around("dc-a").for_each(LinkControl::cut);
-        // In the last round long enough to show what a bucket without a budget loses.
+        // In the last round the stall is long enough to show what a bucket without a budget loses.
         let stall_ms = if kill + 1 == kills { 3 * BUDGET_MS } else { random.below(3 * BUDGET_MS) };
         tokio::time::sleep(Duration::from_millis(stall_ms)).await;
         stop.store(true, Ordering::Relaxed);
@@ -219,8 +219,8 @@ async fn a_budget_decides_what_happens_when_no_other_datacenter_is_reachable() -
     Ok(())
 }
 
-/// The parts of an upload are stored under a replica code without other datacenters. That these have everything that
-/// they are to store says nothing about the parts.
+/// The parts of an upload are stored under a replica code without other datacenters. The other datacenters can
+/// therefore be fully caught up without having the parts.
 #[tokio::test(flavor = "multi_thread")]
 async fn parts_that_only_this_datacenter_stores_are_not_within_a_budget() -> Result<()> {
     let linked = start().await?;

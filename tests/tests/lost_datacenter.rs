@@ -43,7 +43,7 @@ struct Write {
     ended_ms: u64,
 }
 
-/// What a survivor has of a write.
+/// The parts of a write that a survivor has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     Whole,
@@ -80,7 +80,7 @@ async fn write(s3: S3, number: u64, random: Random, stop: Arc<AtomicBool>, count
     acknowledged
 }
 
-/// What an isolated survivor has of each write.
+/// Finds out which parts of each write an isolated survivor has.
 async fn found_alone(s3: &S3, writes: &[Write]) -> Result<Vec<Found>> {
     let listed = s3.list(BUCKET, "").await?;
     let entries: std::collections::BTreeSet<&str> = listed.iter().map(|(key, _)| key.as_str()).collect();

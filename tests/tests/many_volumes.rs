@@ -1,5 +1,5 @@
-//! Nodes with more volumes than file descriptors: writes, mirrors and reads go on, at rest the volumes cost almost
-//! nothing, and the web console shows them without delay.
+//! Nodes with more volumes than file descriptors: writes, mirrors and reads continue, idle volumes cost almost nothing,
+//! and the web console shows them without delay.
 //!
 //! `MERIDIAN_TEST_FULL=1` measures a node with 10,000 volumes and a million objects, and needs 14 GB of disk.
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 const BUCKET: &str = "many";
 const DATACENTERS: [&str; 2] = ["dc-a", "dc-b"];
-/// What a shell allows by default.
+/// The default limit of file descriptors in a shell.
 const DESCRIPTORS: usize = 1024;
 /// More than half of a volume of 1 MiB: each object takes a volume of its own, and a second one fails to append first.
 const OBJECT_SIZE: usize = 530 << 10;
@@ -27,12 +27,12 @@ const TICKS_PER_S: u64 = 100;
 /// How long the processor time is measured.
 const REST: Duration = Duration::from_secs(20);
 
-/// Bytes of the objects that only the index notices.
+/// Size in bytes of the small objects, which put load only on the index.
 const SMALL: usize = 10;
 const SMALL_WRITES_AT_ONCE: usize = 64;
 const SMALL_IN_FOLDER: usize = 1000;
 
-/// What the pages of the console request, by the pages' names.
+/// The requests of the console's pages, by page name.
 const CONSOLE: [(&str, &str); 14] = [
     ("Replication", "/admin/v1/replication/status"),
     ("Replication", "/admin/v1/replication/history"),
@@ -51,14 +51,15 @@ const CONSOLE: [(&str, &str); 14] = [
 ];
 const CONSOLE_ROUNDS: usize = 9;
 
-/// Small objects, and the longest median time of a request of the console. In a short run other tests use the machine.
+/// The number of small objects, and the longest median time of a request of the console. In a short run other tests use
+/// the machine.
 fn console_size() -> (usize, Duration) {
     let is_full = std::env::var_os("MERIDIAN_TEST_FULL").is_some();
     if is_full { (1_000_000, Duration::from_millis(200)) } else { (2_000, Duration::from_secs(2)) }
 }
 
-/// Volumes, and the share of a core that a node may use at rest, in percent. The second is what the design promises; in
-/// a short run with the build of the tests, most of it is the cost of an empty node.
+/// The number of volumes, and the share of a core that an idle node may use, in percent. The design promises this
+/// share. In a short run with the test build, most of it is the cost of an empty node.
 fn size() -> (usize, f64) {
     if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { (10_000, 3.0) } else { (560, 25.0) }
 }
@@ -136,7 +137,7 @@ async fn more_volumes_than_descriptors_are_written_mirrored_and_cheap_at_rest() 
     s3.create_bucket(BUCKET).await?;
     let puts = (0..count).map(|index| {
         let s3 = &s3;
-        // Like every client, it repeats a write when no volume has room for a moment.
+        // Like every client, the test retries a write when no volume has room for a moment.
         let written = async move || s3.put(BUCKET, &index.to_string(), body(index)).await.is_ok();
         async move { wait_until("a write", WRITTEN, written).await.with_context(|| format!("object {index}")) }
     });
@@ -169,7 +170,7 @@ async fn more_volumes_than_descriptors_are_written_mirrored_and_cheap_at_rest() 
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     use_console(&cluster, allowed).await?;
 
-    // All of them are opened again.
+    // All volumes are opened again.
     for datacenter in DATACENTERS {
         cluster.kill(datacenter)?;
         cluster.spawn(datacenter)?;

@@ -17,11 +17,11 @@ use tokio::task::JoinSet;
 const BUCKET: &str = "kept";
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(400);
-/// Objects that each client writes again and again, so that the load has an end.
+/// Objects that each client writes repeatedly, so that the amount of data is bounded.
 const KEYS: usize = 60;
 /// A client's pause between two requests: the test is about moves, and not about speed.
 const PAUSE: Duration = Duration::from_millis(60);
-/// How long a client tries a write again.
+/// How long a client retries a write.
 const WRITE_PATIENCE: Duration = Duration::from_secs(20);
 
 fn json(cluster: &Cluster, node: &str, words: &[&str]) -> Result<Value> {
@@ -61,7 +61,7 @@ impl Clients {
         Self { stop, counts, running }
     }
 
-    /// Returns once the clients have written so much more.
+    /// Returns once the clients have written `count` more objects.
     async fn write_more(&self, count: usize) -> Result<()> {
         let writes = || self.counts.writes.load(Ordering::Relaxed);
         let target = writes() + count;
@@ -163,7 +163,7 @@ async fn wait_for_map(cluster: &Cluster, node: &str) -> Result<()> {
     .await
 }
 
-/// Every volume has all of its copies, and nothing is on its way.
+/// Waits until every volume has all of its copies, and no copy is in progress.
 async fn wait_for_repair(cluster: &Cluster, node: &str) -> Result<()> {
     let mut last = Value::Null;
     let is_done = async || {
@@ -193,10 +193,10 @@ fn run(cluster: &Cluster, words: &[&str]) -> Result<String> {
 struct Size {
     partitions: u16,
     volume_mib: u64,
-    /// Objects of 4 MiB that are there from the start.
+    /// Objects of 4 MiB that exist from the start.
     large_objects: usize,
     clients: usize,
-    /// Failed attempts of clients count. On a busy machine any request can time out.
+    /// Whether failed attempts of clients count as errors. On a busy machine any request can time out.
     is_strict: bool,
 }
 
@@ -257,7 +257,7 @@ async fn a_dead_node_is_replaced_while_clients_work() -> Result<()> {
     ensure!(failed == 0 || !size.is_strict, "{failed} reads failed after their first retry");
     ensure!(moved * 10 <= lost * 11, "{moved} bytes were copied for {lost}");
 
-    // The new node votes: without another one the datacenter goes on.
+    // The new node votes, so the datacenter continues without one of the other nodes.
     wait_until("the new node leading a partition", SETTLED, async || {
         node_entry(&cluster, "dc-a-1", "dc-a-4").is_ok_and(|node| node["leads"].as_u64() > Some(0))
     })
@@ -306,7 +306,7 @@ async fn a_drained_node_gives_away_its_volumes_and_mirrors() -> Result<()> {
     read_all(&cluster, "dc-a-2", &written).await
 }
 
-/// What differs less than this is balanced.
+/// Counts that differ by less than this percentage are balanced.
 const PERCENT: u64 = 15;
 
 /// Whether all counts are within 15 % of their mean, or less than one away from it.
@@ -315,7 +315,7 @@ fn are_even(counts: &[u64]) -> bool {
     counts.iter().all(|count| (count * nodes).abs_diff(sum) <= (sum * PERCENT / 100).max(nodes - 1))
 }
 
-/// How many partitions each node has a replica of, and how many it leads, by its own word.
+/// How many partitions each node has a replica of, and how many it leads, according to its own status.
 fn partitions(cluster: &Cluster, names: &[&str]) -> Result<(Vec<u64>, Vec<u64>)> {
     let (mut held, mut led) = (Vec::new(), Vec::new());
     for name in names {
@@ -328,7 +328,7 @@ fn partitions(cluster: &Cluster, names: &[&str]) -> Result<(Vec<u64>, Vec<u64>)>
     Ok((held, led))
 }
 
-/// Whether the partitions are spread evenly, and each is led.
+/// Whether the partitions are spread evenly, and each has a leader.
 fn has_even_partitions(cluster: &Cluster, names: &[&str], size: &Size) -> Result<bool> {
     let (held, led) = partitions(cluster, names)?;
     let is_whole = led.iter().sum::<u64>() == u64::from(size.partitions);
@@ -349,7 +349,7 @@ async fn write_large_objects(cluster: &Cluster, size: &Size) -> Result<()> {
     Ok(())
 }
 
-/// Whether no node holds more than 15 % above the mean, but for one volume.
+/// Whether no node holds more than 15 % above the mean, with a tolerance of one volume.
 fn is_balanced(cluster: &Cluster, names: &[&str], size: &Size) -> Result<bool> {
     let volume = (size.volume_mib << 20) * 3 / 2;
     let held = |name: &&str| -> Result<u64> { node_entry(cluster, "dc-a-1", name)?["bytes"].as_u64().context("bytes") };

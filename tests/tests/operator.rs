@@ -154,7 +154,7 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
     contented(cluster).await.map(drop)
 }
 
-/// It responds after two seconds, and the status does not wait that long.
+/// The datacenter responds after two seconds, and the status does not wait that long.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_datacenter_is_not_reported_as_down() -> Result<()> {
     let linked = LinkedCluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;

@@ -1,8 +1,8 @@
-//! All disks of a datacenter are lost, and it is started again with empty ones: it gets back what the others have
-//! without any other command, and meanwhile every screen says what has happened and what is at risk
-//! (`one-founding-again`, `lost-disks-hold-nothing`).
+//! All disks of a datacenter are lost, and it is started again with empty disks. It recovers the data that the other
+//! datacenters have, without any further command. Meanwhile every status screen shows what has happened and what is at
+//! risk (`one-founding-again`, `lost-disks-hold-nothing`).
 //!
-//! Real processes. Another datacenter is off at first, so that the rebuild has to wait for it: only then is its state
+//! Real processes. Another datacenter is down at first, so that the rebuild has to wait for it: only then is its state
 //! certain to be seen.
 
 use std::time::Duration;
@@ -126,14 +126,14 @@ async fn a_datacenter_gets_everything_back_after_its_only_disk_is_lost() -> Resu
         .await
         .with_context(|| format!("{last:?}", last = last.map(|it| it.to_string())))?;
 
-    // Its own bytes are on its disk again, not only in reach.
+    // The datacenter's own bytes are on its disk again, and not just readable from other datacenters.
     cluster.kill("dc-b")?;
     cluster.kill("dc-c")?;
     check_all(&a, "by dc-a").await?;
     check_all(&a, "afterwards").await
 }
 
-/// The rebuild waits for dc-c: both running datacenters say so, and what is at risk.
+/// The rebuild waits for dc-c. Both running datacenters must report this, and the data at risk.
 async fn check_risk(cluster: &Cluster) -> Result<()> {
     let mut text = String::new();
     let is_shown = async || {
@@ -168,7 +168,7 @@ async fn check_risk(cluster: &Cluster) -> Result<()> {
 }
 
 /// dc-a has an empty disk, and its configuration still names dc-c, which was forgotten. At first it reaches no other
-/// datacenter: it must not take itself for new.
+/// datacenter, and must not conclude that it is new.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_datacenter_waits_for_another_and_needs_none_that_was_forgotten() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
@@ -199,7 +199,7 @@ async fn a_lost_datacenter_waits_for_another_and_needs_none_that_was_forgotten()
     Ok(())
 }
 
-/// dc-c is destroyed while dc-a is rebuilt: dc-a waits for it until it is given up.
+/// dc-c is destroyed while dc-a is rebuilt: dc-a waits for it until dc-c is forgotten.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuild_goes_on_when_a_datacenter_that_it_waits_for_is_given_up() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
@@ -234,7 +234,7 @@ async fn three_nodes_found_their_datacenter_again_only_together() -> Result<()> 
     for node in nodes {
         lose_disk(&mut cluster, node)?;
     }
-    // The disk of the third node may be left.
+    // The disk of the third node may have survived.
     for node in &nodes[..2] {
         cluster.spawn(node)?;
     }

@@ -1,9 +1,9 @@
-//! Two datacenters can't reach each other, and the third sees both: it relays their logs and bytes, so that neither
+//! Two datacenters can't reach each other, and the third reaches both. It relays their logs and bytes, so that neither
 //! falls behind. Afterwards they use the direct link again.
 //!
 //! Real processes; traffic between datacenters passes through proxies. How far one destination is behind another is
-//! measured by what they have reported, with a bound that a busy machine keeps; the median is printed.
-//! `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a second.
+//! measured from their reports, with a bound that also holds on a busy machine; the median is printed.
+//! `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a median of one second.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ const BEHIND_MAX: Duration = Duration::from_secs(20);
 /// How long the link is cut, and the goal for the median, with `MERIDIAN_TEST_FULL=1`.
 const FULL: (Duration, Duration) = (Duration::from_secs(300), Duration::from_secs(1));
 
-/// The datacenter that relays, by the status.
+/// The datacenter that relays, according to the status.
 fn relay_of(screen: &ReplicationScreen, from: &str, to: &str) -> Option<String> {
     let links = screen.value()["links"].as_array()?;
     let link = links.iter().find(|link| link["from"] == from && link["to"] == to)?;
@@ -40,7 +40,7 @@ async fn watermarks(cluster: &Cluster, to: &str) -> Result<(u64, u64)> {
     Ok((lag.meta, lag.data))
 }
 
-/// How long it takes until dc-c has what dc-b has of dc-a now, entries and bytes.
+/// How long it takes until dc-c has all entries and bytes of dc-a that dc-b has now.
 async fn behind(cluster: &Cluster) -> Result<Duration> {
     let (meta, data) = watermarks(cluster, "dc-b").await?;
     let began = Instant::now();
@@ -104,7 +104,7 @@ async fn relayed_objects_are_stored_at_the_destination() -> Result<()> {
     for index in 0..OBJECTS {
         a.put(BUCKET, &format!("k{index}"), body(index)).await?;
     }
-    // Not by dc-a, which can't reach dc-c.
+    // The wait runs in dc-b, because dc-a can't reach dc-c.
     replicate(cluster, "dc-b", &["dc-a"], &["dc-c"]).await?;
     sever(linked.around("dc-c"));
     for index in 0..OBJECTS {

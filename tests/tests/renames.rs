@@ -1,5 +1,5 @@
-//! Objects are renamed without moving their bytes, and each has one name afterwards: also when the datacenter that
-//! renames is lost while the other one has only half of each rename (`one-owner-after-a-move`).
+//! Objects are renamed without moving their bytes, and each has one name afterwards. This also holds if the renaming
+//! datacenter is lost while the other datacenter has only half of each rename (`one-owner-after-a-move`).
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use meridian_tests::{
 };
 
 const BUCKET: &str = "renamed";
-/// Enough for both directions between two partitions.
+/// Enough objects for renames in both directions between two partitions.
 const OBJECTS: usize = 48;
 const SIZE: usize = 50_000;
-/// Entries of 2 KB. The first partition has several batches of them, and the second one waits meanwhile.
+/// Number of log entries of 2 KB. The first partition has several batches of them, and the second one waits meanwhile.
 const BACKLOG: usize = 8_000;
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(250_000).expect("it is not 0");
-/// Stable times, the longest read and reclaim, on a busy machine.
+/// Timeout that covers stable times, the longest read and reclaim, on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(300);
 
 fn names(number: usize) -> [String; 2] {
@@ -41,7 +41,7 @@ async fn start() -> Result<LinkedCluster> {
         s3.put(BUCKET, &names(number)[0], body(number)).await?;
     }
     linked.cluster.wait_replicated("dc-b", &[])?;
-    // It waits for the feature level of both datacenters.
+    // The rename waits for the feature level of both datacenters.
     let is_offered = async || {
         let written = async {
             s3.put(BUCKET, "first", "x").await?;

@@ -1,5 +1,5 @@
-//! Repair over real processes: a reboot costs no copies of other datacenters' data, and a node that is lost for good
-//! delays nothing.
+//! Repair over real processes: a reboot does not cause other datacenters' data to be copied again, and a permanently
+//! lost node delays nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +53,7 @@ fn sealed_mirrors(cluster: &Cluster) -> Result<BTreeMap<u64, String>> {
     sealed.map(mirror).collect::<Option<_>>().context("a mirror that is not reported yet")
 }
 
-/// The volumes of dc-a whose data lies on a node.
+/// The volumes of dc-a whose data is stored on a node.
 fn files(cluster: &Cluster, node: &str) -> Result<Vec<u64>> {
     let entries = std::fs::read_dir(cluster.node_directory(node).join("data/volumes"))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -88,7 +88,7 @@ async fn a_reboot_moves_no_whole_mirrors_and_a_lost_node_is_repaired() -> Result
 async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     let mut before = BTreeMap::new();
     wait_until("whole mirrors being committed", REPAIRED, async || {
-        // In this order: a volume that is sealed in between is not counted as whole.
+        // The order matters: a volume that is sealed in between is not counted as whole.
         let whole = json(cluster, "dc-b-1", &["repair", "status"]).map(|repair| repair["mirrors_whole"].as_u64());
         before = sealed_mirrors(cluster).unwrap_or_default();
         before.len() >= 3 && whole.is_ok_and(|whole| whole >= Some(before.len() as u64))
@@ -111,7 +111,7 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     .await?;
     let moved: Vec<_> = before.iter().filter(|(volume, node)| now.get(volume) != Some(node)).collect();
     ensure!(moved.is_empty(), "whole mirrors were fetched again: {moved:?} are now at {now:?}");
-    // What grew was taken over by others: the old files go.
+    // Other nodes have taken over the mirrors that grew, so the old files are deleted.
     wait_until("replaced files being deleted", REPAIRED, async || {
         let Ok(volumes) = json(cluster, "dc-a-1", &["volume", "list"]) else { return false };
         let is_on = |volume: &&Value| {
@@ -154,7 +154,7 @@ async fn a_loss(cluster: &mut Cluster) -> Result<()> {
     .await?;
     wait_until("remote acknowledgements", REPAIRED, async || remote("again").await.is_ok_and(|s| s.is_success()))
         .await?;
-    // Its sealed volumes had no other replica here: they come back from the other datacenter.
+    // Its sealed volumes had no other replica here: they are restored from the other datacenter.
     wait_until("every code being satisfied", REPAIRED, async || {
         json(cluster, "dc-a-1", &["repair", "status"]).is_ok_and(|repair| repair["short_volumes"] == 0)
     })

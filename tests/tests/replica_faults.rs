@@ -191,8 +191,8 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
         wait_until("a volume that is held", MISSED, async || held.exists()).await?;
         cluster.set_wrapper(None);
         let mut creating = Value::Null;
-        // The queried node may learn it a moment later. On a busy machine the other nodes may have abandoned the volume
-        // already, because they do not know yet that the node has restarted.
+        // The queried node may learn of the volume a moment later. On a busy machine the other nodes may have abandoned
+        // the volume already, because they do not know yet that the node has restarted.
         let is_listed = async || {
             let made = led(&cluster).unwrap_or_default();
             let mut made = made.into_iter().map(|volume| volume["volume"].clone());
@@ -240,7 +240,8 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--from", "dc-a", "--timeout", "1s"];
     let named = format!("the mirrors of node {holder}");
     let mut said = String::new();
-    // Until other nodes take over its mirrors, a minute later; its partitions must get new leaders first.
+    // The node is named until other nodes take over its mirrors, a minute later. Its partitions must get new leaders
+    // first.
     let waited = wait_until("the node being named", Duration::from_secs(40), async || {
         said = cluster
             .cli_at(asked, &words)
@@ -301,7 +302,8 @@ async fn primary_frozen_and_resumed() -> Result<()> {
     let mut scene = Scene::start("cut-off-primary").await?;
     let load = scene.load();
     load.acknowledged(40).await?;
-    // With its own appends in progress: after it resumes, it must not acknowledge what the seal has excluded.
+    // The primary is frozen with appends in progress. After it resumes, it must not acknowledge appends that the seal
+    // has excluded.
     let primary = NODES[1];
     scene.cluster.freeze(primary)?;
     load.acknowledged(30).await?;
@@ -316,7 +318,8 @@ async fn primary_frozen_and_resumed() -> Result<()> {
     scene.judge(load, "cut-off primary").await
 }
 
-/// Unlike a frozen primary, it still receives requests: it must acknowledge nothing, and return no outdated data.
+/// Unlike a frozen primary, this primary still receives requests. It must acknowledge nothing, and return no outdated
+/// data.
 #[tokio::test(flavor = "multi_thread")]
 async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()> {
     if !in_own_network("primary_partitioned_from_its_peers_but_not_from_clients")? {
@@ -353,8 +356,8 @@ async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()>
     scene.judge(load, "partitioned primary").await
 }
 
-/// No client can write to a volume without one of its nodes, so that no append ends it. If the node stays away the
-/// volume is sealed all the same, shown to the operator, and copied to another node.
+/// Clients can't write to a volume while one of its nodes is missing, so no failed append causes a seal. If the node
+/// stays down, the volume is still sealed, shown to the operator, and copied to another node.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_volume_whose_second_copy_is_gone_is_sealed_shown_and_copied() -> Result<()> {
     let options = ClusterOptions {
@@ -409,7 +412,7 @@ async fn an_open_volume_whose_second_copy_is_gone_is_sealed_shown_and_copied() -
     .await?;
     replicas_become_equal(&cluster, &primary).await?;
 
-    // What the node still has is of no use any more: it goes, and nothing else.
+    // The node's old copies are obsolete. They are deleted, and nothing else is.
     cluster.spawn(&copy)?;
     cluster.wait_ready().await?;
     let directory = cluster.node_directory(&copy).join("data").join("volumes");

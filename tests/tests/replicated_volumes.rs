@@ -148,7 +148,7 @@ async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node() -> 
     cluster.wait_replicated("dc-b,dc-c", &["--from", "dc-a"])
 }
 
-/// Kills (-9) or freezes single nodes under load; everything acknowledged is there, the history of each key is
+/// Kills (-9) or freezes single nodes under load; everything acknowledged is preserved, the history of each key is
 /// linearizable, and all replicas of all volumes are equal. `MERIDIAN_FAULT_ROUNDS` sets the number of faults; 5 by
 /// default.
 async fn single_node_faults(datacenters: u16, code: &'static str, name: &str) -> Result<()> {

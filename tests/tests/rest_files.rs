@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, HttpResponse, Rest, Shape, wait_until};
 use serde_json::{Value, json};
 
-/// Timeout of what follows from the end of a time to live.
+/// Timeout of the effects of an expired time to live.
 const EXPIRED: Duration = Duration::from_secs(60);
 
 async fn start() -> Result<(Cluster, Rest)> {
@@ -164,7 +164,7 @@ async fn directories_are_listed_paged_moved_copied_and_deleted() -> Result<()> {
     Ok(())
 }
 
-/// A file with a time to live is not returned after it, by no API, and the lifecycle worker deletes it.
+/// No API returns a file after its time to live has expired, and the lifecycle worker deletes the file.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_a_ttl_expires() -> Result<()> {
     let options = ClusterOptions { lifecycle_day_seconds: Some(2), ..ClusterOptions::new(Shape::Dev) };
@@ -178,7 +178,7 @@ async fn a_file_with_a_ttl_expires() -> Result<()> {
         refused = response.ok().filter(|response| response.status.as_u16() != 201);
         refused.is_none()
     };
-    // The other datacenters must be known to understand it.
+    // The other datacenters must be known to support a time to live.
     wait_until("a file with a ttl", EXPIRED, is_written).await?;
     call(&rest, Method::PUT, "/buckets/docs/long?ttl=1h", &[], "long").await?.ok()?;
     put(&rest, "/buckets/docs/kept", "kept").await?;

@@ -1,4 +1,5 @@
-//! A datacenter loses two of its three nodes for good, under load, and goes on from the last one (`explicit-restart`).
+//! A datacenter permanently loses two of its three nodes under load, and continues from the remaining node
+//! (`explicit-restart`).
 //!
 //! `MERIDIAN_TEST_FULL=1` runs three datacenters instead of two, and writes more.
 
@@ -15,9 +16,9 @@ use meridian_types::{BucketId, partition_of};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-/// Its objects have one copy in their datacenter.
+/// A bucket whose objects have one copy in their datacenter.
 const BUCKET: &str = "single";
-/// Its objects have two.
+/// A bucket whose objects have two copies in their datacenter.
 const PAIRS: &str = "pairs";
 const PARTITIONS: u16 = 2;
 const CLIENTS: usize = 4;
@@ -31,7 +32,7 @@ const READ: Duration = Duration::from_secs(60);
 struct Write {
     bucket: &'static str,
     key: String,
-    /// When it was acknowledged, in milliseconds since the Unix epoch.
+    /// When the write was acknowledged, in milliseconds since the Unix epoch.
     at: u64,
 }
 
@@ -72,7 +73,7 @@ impl Load {
     }
 }
 
-/// What fails is not counted: the nodes are about to die.
+/// Failed writes are not counted, because the nodes are about to be killed.
 async fn write(prefix: String, s3: Vec<S3>, stop: Arc<AtomicBool>, count: Arc<AtomicUsize>) -> Written {
     let mut written = Vec::new();
     for step in 0.. {
@@ -110,7 +111,7 @@ fn report(output: &Output) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// Where the disk of a lost node is meanwhile.
+/// The path to which the disk of a lost node is moved.
 fn lost_disk(cluster: &Cluster, node: &str) -> PathBuf {
     cluster.directory().join(format!("lost-{node}"))
 }
@@ -152,7 +153,7 @@ fn is_full() -> bool {
     std::env::var_os("MERIDIAN_TEST_FULL").is_some()
 }
 
-/// The last node is not running either while the others write on, so that only dc-b has what is written then.
+/// The remaining node is also down while the other nodes continue to write, so that only dc-b gets these writes.
 async fn lose_two_nodes(cluster: &mut Cluster, writes: usize) -> Result<Written> {
     let load = Load::start(cluster, &["dc-a-1", LOST[0], LOST[1]], "early");
     load.reach(writes).await?;
@@ -198,7 +199,7 @@ async fn restart_from_the_last(cluster: &mut Cluster) -> Result<Value> {
     Ok(report)
 }
 
-/// Nothing is gone that the list promises, and new writes reach the others.
+/// Checks that every write that the report guarantees still exists, and that new writes reach the other datacenters.
 async fn check_what_is_left(cluster: &Cluster, written: &Written, report: &Value) -> Result<()> {
     let bytes_until = report["bytes_until_ms"].as_u64().unwrap_or(u64::MAX);
     let partitions = report["partitions"].as_array().context("partitions")?;
@@ -227,7 +228,7 @@ async fn check_what_is_left(cluster: &Cluster, written: &Written, report: &Value
     wait_until("a write of the other datacenter", SETTLED, has_arrived).await
 }
 
-/// Both come back with their old disks: together they would be a majority of the old datacenter.
+/// Both lost nodes return with their old disks. Together they would be a majority of the old datacenter.
 async fn lost_nodes_do_no_harm(cluster: &mut Cluster) -> Result<()> {
     for node in LOST {
         std::fs::rename(lost_disk(cluster, node), cluster.node_directory(node))?;
@@ -244,7 +245,7 @@ async fn lost_nodes_do_no_harm(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Two new nodes take the places of the lost ones; then the datacenter can do without the one that was left.
+/// Two new nodes replace the lost ones. The datacenter then works without the node that had survived.
 async fn grow_again(cluster: &mut Cluster, written: &Written) -> Result<()> {
     let directory = cluster.directory().display().to_string();
     let new = ["dc-a-4", "dc-a-5"];

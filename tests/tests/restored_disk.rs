@@ -100,7 +100,8 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
         let shown = async || is_held(&cluster, asked).await;
         wait_until(&format!("status of {asked} showing the streams of dc-a as held"), NOTICE_DEADLINE, shown).await?;
     }
-    // Still held although the log is longer than the cursors by now, because its entries have another history.
+    // The streams are still held although the log is longer than the cursors by now, because its entries have another
+    // history.
     for datacenter in ["dc-b", "dc-c"] {
         let s3 = cluster.s3(datacenter);
         for number in 0..FORGOTTEN {

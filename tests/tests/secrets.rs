@@ -1,4 +1,4 @@
-//! The secrets of a cluster rotate while clients work, and what was sealed before stays readable.
+//! The secrets of a cluster rotate while clients work, and previously sealed data stays readable.
 //!
 //! `MERIDIAN_TEST_FULL=1` runs the rotations with two datacenters of three nodes, otherwise with one.
 
@@ -178,7 +178,7 @@ async fn every_secret_rotates_while_clients_work() -> Result<()> {
     let mut clients = Clients::start(&user_clients(&cluster, &nodes));
     clients.go_on().await?;
 
-    // A stopped node holds a rotation up, unless it is named.
+    // A stopped node blocks a rotation, unless `--without` names it.
     cluster.stop("dc-a-3")?;
     let waiting = cluster.cli(&["secrets", "rotate", "cluster-key", "--wait", "1s"])?;
     let problem = String::from_utf8_lossy(&waiting.stderr).into_owned();
@@ -274,7 +274,7 @@ async fn a_datacenter_that_was_away_reads_what_was_sealed_meanwhile() -> Result<
     Ok(())
 }
 
-/// The oldest cluster key goes when no user and no object needs it. Blob ids that were made under it stay valid.
+/// The oldest cluster key is retired when no user and no object needs it. Blob ids that were made under it stay valid.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_key_is_retired_when_nothing_is_sealed_under_it() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, partitions: 2, ..ClusterOptions::new(Shape::Nodes) };

@@ -36,7 +36,7 @@ async fn sessions_read_in_every_datacenter_what_they_have_seen() -> Result<()> {
     // Without tokens, each read elsewhere would be too early.
     linked.all_links().for_each(|link| link.set_delay(Direction::Backward, Duration::from_millis(60)));
     let (a, b, c) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"), linked.cluster.s3("dc-c"));
-    // This includes the catalog: the bucket is not there before its creation has arrived.
+    // This includes the catalog: the bucket does not exist before its creation has arrived.
     let created = a.call(Method::PUT, &format!("/{BUCKET}"), &[], Bytes::new()).await?.ok()?;
     let mut after = token(&created)?;
     call(&c, Method::HEAD, &format!("/{BUCKET}"), &after, "").await?.ok().context("the bucket in dc-c")?;

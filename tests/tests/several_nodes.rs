@@ -162,8 +162,8 @@ async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> 
     Ok(())
 }
 
-/// One node is down while others write. These two lose power, and one of them its disk: it has forgotten what it had
-/// confirmed, and must not form a majority with the node that was down.
+/// One node is down while others write. The other two lose power, and one of them loses its disk. That node has
+/// forgotten what it had confirmed, and must not form a majority with the node that was down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Result<()> {
     const ROUNDS: usize = 24;
@@ -185,7 +185,7 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
     let log_has = |cluster: &Cluster, text: &str, count: usize| cluster.log(replaced).matches(text).count() >= count;
     wait_until("the replaced disk waiting", STOPPED, async || log_has(&cluster, "have confirmed its boot", 1)).await?;
     cluster.spawn(behind)?;
-    // It ends by itself, however often it is started.
+    // The node exits by itself, however often it is started.
     for start in 1..=3 {
         let is_refused = async || log_has(&cluster, "its disk was replaced", start);
         wait_until("the replaced disk being refused", STOPPED, is_refused).await?;
@@ -229,7 +229,7 @@ async fn a_frozen_node_blocks_requests_only_briefly() -> Result<()> {
     let cluster = Cluster::start(options()).await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     write(&cluster, &NODES[1..], 0..10).await?;
-    // It leads a third of the partitions: the others must detect that it is silent although its ports accept
+    // The node leads a third of the partitions. The others must detect that it is silent although its ports accept
     // connections.
     cluster.freeze(NODES[0])?;
     let waited = first_write(&cluster, NODES[1], 10).await?;
@@ -371,7 +371,7 @@ async fn nodes_are_listed_and_marked_as_draining() -> Result<()> {
     Ok(())
 }
 
-/// A node that understands less stands for one of an older release.
+/// A node with a lower feature level represents a node of an older release.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_feature_is_used_once_all_nodes_understand_it_and_then_no_older_node_starts() -> Result<()> {
     let old = NODES[2];
@@ -456,7 +456,7 @@ async fn mirrors_of_a_lost_node_are_rebuilt_on_others() -> Result<()> {
     .await?;
     let others = async || mirror_nodes(&cluster).is_ok_and(|all| all.iter().all(|(node, live)| *node != lost && *live));
     wait_until("all mirrors on live nodes", SETTLED, others).await?;
-    // The bytes are there: they are not fetched from dc-a any more.
+    // The bytes are in dc-b: they are not fetched from dc-a any more.
     for node in NODES {
         cluster.kill(node)?;
     }

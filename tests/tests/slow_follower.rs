@@ -1,5 +1,6 @@
-//! A node that was away for long catches up over a slow link: it needs the state of a partition, because the entries
-//! that it has missed have left the log, and no single call lasts as long as that copy (ADR 0138).
+//! A node that was down for a long time catches up over a slow link. It needs a copy of a partition's state, because
+//! the entries that it has missed were trimmed from the log. That copy takes longer than any single call may last (ADR
+//! 0138).
 //!
 //! `MERIDIAN_TEST_FULL=1` uses a link of 0.5 MB/s, and takes seven minutes. Otherwise the link is eight times as fast.
 
@@ -25,9 +26,9 @@ const SLOW_LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(500_000).expect("above
 const COPIED: Duration = Duration::from_secs(400);
 /// A log is kept for a member that responded a moment ago, and checked again every 10 s: after this time it is trimmed.
 const TRIMMED: Duration = Duration::from_secs(25);
-/// What is sent until the node has everything: a copy that began anew would exceed it.
+/// Maximum bytes sent until the node has caught up. A copy that restarted would exceed this.
 const BYTES_MAX: u64 = 130 << 20;
-/// An election on a busy machine, and the first write after it.
+/// Timeout of an election on a busy machine, and of the first write after it.
 const WRITES_GO_ON: Duration = Duration::from_secs(30);
 
 fn key(index: usize) -> String {

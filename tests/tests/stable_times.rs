@@ -10,7 +10,7 @@ use meridian_tests::{Cluster, ClusterOptions, Shape, plain_get, wait_until};
 
 const BUCKET: &str = "graves";
 const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
-/// Two closed timestamps of each datacenter, their reports, and two rounds of requests for them.
+/// Timeout that covers two closed timestamps of each datacenter, their reports, and two rounds of requests for them.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
 /// Stable times of this age have not advanced for several rounds.
 const STANDING_SECONDS: f64 = 12.0;

@@ -314,8 +314,8 @@ fn modules_of_the_s3_gateway_use_only_lower_ones() {
 }
 
 /// Planted bugs are selected by type (docs/adr/0015): all shipped code uses `Sound`, and the only other `Plant` type is
-/// in
-/// `chaos`, which no shipped crate depends on. So no build flag, feature or configuration can enable one in the binary.
+/// in `chaos`, which no shipped crate depends on. So no build flag, feature or configuration can enable one in the
+/// binary.
 #[test]
 fn no_planted_bug_can_be_enabled_in_the_binary() {
     let mut problems = Vec::new();

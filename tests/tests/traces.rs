@@ -84,7 +84,7 @@ impl TraceService for Receiver {
 }
 
 impl Receiver {
-    /// Returns it with its endpoint.
+    /// Starts a receiver, and returns it with its endpoint.
     async fn start() -> Result<(Self, String)> {
         let (receiver, listener) = (Self::default(), TcpListener::bind("127.0.0.1:0").await?);
         let endpoint = format!("http://{}", listener.local_addr()?);
@@ -171,14 +171,15 @@ async fn one_write_is_one_trace_across_datacenters() -> Result<()> {
     let cluster = start(Some(&endpoint)).await?;
     let s3 = cluster.s3("dc-a");
 
-    // Log entries carry the trace once every datacenter understands them: until then a write is traced in one only.
+    // Log entries carry the trace once every datacenter understands them. Until then a write is traced in only one
+    // datacenter.
     let mut round = 0u32;
     let mut trace = String::new();
     let reaches_the_other = async || {
         round += 1;
         trace = format!("{}{round:08x}", &TRACE[..24]);
         let returned = traced_put(&s3, &trace, &format!("key-{round}")).await.unwrap_or_default();
-        // The last span of each datacenter: what ended before was sent with it.
+        // Wait for the last span of each datacenter. Spans that ended earlier were sent with it.
         let arrives = async || {
             let spans = receiver.of_trace(&trace);
             ["S3 request", "bytes arrive"].iter().all(|name| spans.iter().any(|span| span.name == *name))

@@ -1,4 +1,4 @@
-//! What failed writes leave in volumes, over real processes: it is deleted in every datacenter, and nothing else is.
+//! Tests with real processes that the needles of failed writes are deleted in every datacenter, and nothing else is.
 //!
 //! `MERIDIAN_TEST_FULL=1` kills the node 25 times.
 
@@ -78,7 +78,7 @@ async fn bytes_of_failed_writes_are_deleted_and_acknowledged_objects_stay() -> R
         s3.put(BUCKET, &key, body.clone()).await?;
         acknowledged.insert(key, body);
         let started = begin_upload(&cluster, &s3).await?;
-        // Others are killed at any point, some of them after their response.
+        // Other writes are interrupted by the kill at any point, some of them after their response.
         let write = async |writer: u64| {
             let key = format!("{round}-{writer}");
             let body = describing_body(&key, round, OBJECT_SIZE);
@@ -99,7 +99,7 @@ async fn bytes_of_failed_writes_are_deleted_and_acknowledged_objects_stay() -> R
     }
     s3.put(BUCKET, "last", Bytes::from_static(b"last")).await?;
 
-    // What remains is exactly what is listed, and the blob.
+    // Exactly the listed objects and the blob remain.
     let mut used = 0;
     for (key, _) in s3.list(BUCKET, "").await? {
         used += s3.get(BUCKET, &key).await?.with_context(|| format!("{key} is listed and not there"))?.len() as u64;

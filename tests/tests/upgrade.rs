@@ -2,7 +2,7 @@
 //!
 //! The previous release is the commit in `tests/previous-release`: the newest one that understands a lower feature
 //! level than this one. Its binary also writes the files of the cluster, as it did where it was installed. After a
-//! release, its commit takes that place.
+//! release, the commit of that release replaces it in the file.
 //!
 //! Invariants: no acknowledged object is ever missing or wrong at any node; every request is served by some node.
 
@@ -29,7 +29,7 @@ const SECOND: [&str; 3] = ["dc-b-1", "dc-b-2", "dc-b-3"];
 const CLIENTS: usize = 3;
 /// Pause of a client between two objects, and before it sends a request to the next node.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Timeout of a request at all nodes of a datacenter, and of what follows from the start of a node.
+/// Timeout of a request at all nodes of a datacenter, and of the effects of the start of a node.
 const SERVED: Duration = Duration::from_secs(60);
 /// Objects that are compared at the same time in the end.
 const READS_AT_ONCE: usize = 16;
@@ -87,7 +87,7 @@ fn level(cluster: &Cluster, node: &str, field: &str) -> Option<u64> {
     status.as_array().map_or(&status, |all| &all[0])[field].as_u64()
 }
 
-/// What the bucket stores.
+/// The usage of the bucket.
 fn usage(cluster: &Cluster, node: &str) -> Option<Value> {
     let output = cluster.cli_at(node, &["bucket", "show", BUCKET, "--json"]).ok()?;
     let mut bucket: Value = serde_json::from_slice(&output.stdout).ok()?;
@@ -144,7 +144,7 @@ async fn nodes_are_upgraded_one_at_a_time_and_rolled_back_until_the_feature_leve
     }
     println!("{} objects were written during the upgrade", written.len());
 
-    // The previous release did not count what buckets store.
+    // The previous release did not count the usage of buckets.
     let bytes = written.values().map(Bytes::len).sum::<usize>();
     for node in [FIRST[0], SECOND[0]] {
         let is_counted = async || usage(&cluster, node).is_some_and(|usage| usage["counting"] == false);
@@ -166,7 +166,7 @@ async fn upgrade(cluster: &mut Cluster, previous: &Path, before: u64) -> Result<
     let is_raised = async || level(cluster, one, "feature_level") > Some(before);
     wait_until("the new feature level", SERVED, is_raised).await?;
 
-    // From now on the previous release can't read what may be written.
+    // From now on the previous release can't read the data that may be written.
     cluster.stop(last)?;
     cluster.set_program(last, previous.to_owned());
     cluster.spawn(last)?;
@@ -175,7 +175,7 @@ async fn upgrade(cluster: &mut Cluster, previous: &Path, before: u64) -> Result<
     refused.await.with_context(|| cluster.log(last))?;
     restart(cluster, last, &newest).await?;
 
-    // The logs between datacenters keep to what both understand.
+    // The logs between datacenters use only the feature level that both understand.
     let in_logs = level(cluster, one, "log_feature_level");
     ensure!(in_logs == Some(before), "dc-b does not understand a higher level: {in_logs:?}");
     for node in SECOND {

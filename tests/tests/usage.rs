@@ -38,8 +38,7 @@ async fn set_quota(cluster: &Cluster, datacenter: &str, quota: &str) -> Result<(
     waited.with_context(|| format!("{last:?}"))
 }
 
-/// The sum of a metric's series for the bucket.
-/// Of all buckets: without `rest.bucket_metrics` they are not named.
+/// The sum of a metric's series over all buckets. Without `rest.bucket_metrics`, the series do not name buckets.
 async fn metric(cluster: &Cluster, datacenter: &str, name: &str) -> Result<f64> {
     let (_, text) = plain_get(&cluster.rest(datacenter), "/metrics").await?;
     let start = format!("{name}{{bucket=\"*\",");
@@ -119,7 +118,7 @@ async fn datacenters_count_the_same_and_enforce_a_quota_of_the_other() -> Result
     b.delete(BUCKET, "new").await?;
     b.put(BUCKET, "newer", vec![b'x'; 1000]).await?;
 
-    // What is deleted in one datacenter makes room in the other.
+    // A delete in one datacenter makes room in the other.
     replicate(&cluster, "dc-a", &BOTH, &BOTH).await?;
     a.delete(BUCKET, "newer").await?;
     replicate(&cluster, "dc-a", &BOTH, &BOTH).await?;

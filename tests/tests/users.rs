@@ -124,7 +124,7 @@ async fn an_administrator_learns_which_statement_decides() -> Result<()> {
     let (ann, bob) = (ann?, bob?);
     ann.create_bucket("photos").await?;
     ann.put("photos", "a.jpg", "a picture").await?;
-    // What the command says is what the gateway does.
+    // The command's result matches the gateway's decision.
     let reads = async |name: &str, s3: Option<&S3>| {
         let asked = cluster.cli(&["user", "may", name, "s3:GetObject", "photos/a.jpg", "--json"])?;
         let found: Value = serde_json::from_slice(&asked.stdout)?;

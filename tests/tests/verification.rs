@@ -1,5 +1,5 @@
-//! Verification over real processes: changed and lost bytes are found on every kind of copy, repaired from another one,
-//! and reported with their object if there is none.
+//! Verification over real processes: changed and lost bytes are found on every kind of copy, repaired from another
+//! copy, and reported with their object if no intact copy exists.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -15,9 +15,9 @@ use serde_json::Value;
 
 const BUCKET: &str = "kept";
 const OBJECTS: usize = 48;
-/// Inside the first needle of a volume.
+/// An offset inside the first needle of a volume.
 const IN_FIRST_NEEDLE: u64 = 64 + 2000;
-/// Seals and new mirrors, on a busy machine.
+/// Timeout of seals and new mirrors, on a busy machine.
 const SETTLED: Duration = Duration::from_secs(90);
 
 fn body(index: usize) -> Bytes {

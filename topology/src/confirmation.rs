@@ -3,8 +3,8 @@
 //!
 //! A disk that was replaced has forgotten the votes and log entries that others counted on. Together with the disk of a
 //! node that was down for a while it can form a majority without acknowledged writes. So a node waits until enough
-//! other disks have said which of its boots they remember. What they remember is judged by the caller: it refuses an
-//! unused disk whose node has a past.
+//! other disks have reported which of its boots they remember. The caller evaluates these reports, and refuses an
+//! unused disk whose node has booted before.
 //!
 //! Invariants: an unused disk never counts towards a majority, the node's own included. Where no majority is intact,
 //! only all voters together confirm a boot: then none of them remembers anything, and the datacenter is new.
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{NodeId, Plant, Planted};
 
-/// What a node's disk is to the raft groups of its datacenter.
+/// The state of a node's disk with respect to the raft groups of its datacenter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskState {
     /// It holds the votes that it has given, and the log entries that it has acknowledged.
@@ -54,19 +54,19 @@ pub fn awaited_confirmations<P: Plant>(
     others.iter().copied().filter(|node| *node != boot.node && !responded.contains_key(node)).collect()
 }
 
-/// Whose disks are lost, when others remember a node whose disk is unused.
+/// Which disks are lost, when other nodes remember a node whose disk is unused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LostDisks {
     /// Another disk of the datacenter is intact. This node can't come back.
     Own,
-    /// No disk of the datacenter is left: it is founded again, from what other datacenters have.
+    /// No disk of the datacenter is left: it is founded again, from the data of other datacenters.
     All,
     /// It depends on these nodes, which have not responded.
     Unknown(BTreeSet<NodeId>),
 }
 
-/// Judges a boot with an unused disk of a node that is remembered (`one-founding-again`). A node that takes part in the
-/// same new founding counts as unused in `responded`, although it may have voted by now.
+/// Evaluates the boot of a node that has an unused disk but is remembered by other nodes (`one-founding-again`). A node
+/// that takes part in the same new founding counts as unused in `responded`, although it may have voted by now.
 pub fn judge_lost_disks<P: Plant>(plant: P, boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskState>) -> LostDisks {
     let others: BTreeSet<NodeId> = boot.nodes.union(boot.voters).copied().filter(|node| *node != boot.node).collect();
     if others.iter().any(|node| responded.get(node) == Some(&DiskState::Intact)) {
@@ -90,7 +90,7 @@ mod tests {
     const UNUSED: DiskState = DiskState::Unused;
     const CONFIRMED: [u32; 0] = [];
 
-    /// The nodes that node 1 of so many waits for; the first `voters` of them vote.
+    /// The nodes that node 1 waits for in a datacenter of `nodes` nodes, of which the first `voters` vote.
     fn waits_for(disk: DiskState, (voters, nodes): (u32, u32), responded: &[(u32, DiskState)]) -> Vec<u32> {
         let first = |count: u32| (1..=count).map(NodeId).collect::<BTreeSet<_>>();
         let boot = Boot { node: NodeId(1), disk, voters: &first(voters), nodes: &first(nodes) };

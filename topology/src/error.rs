@@ -1,4 +1,4 @@
-//! Why a placement is refused, in words that an operator can act on: what is needed, where, and what is there.
+//! Why a placement is refused, in words that an operator can act on: what is needed, where, and what is available.
 
 use std::fmt;
 
@@ -64,7 +64,7 @@ impl fmt::Display for Copies {
     }
 }
 
-/// How many can be used, and of how many where that differs.
+/// How many can be used, and the total if that differs.
 struct Usable {
     has: usize,
     of: usize,

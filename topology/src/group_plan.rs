@@ -21,7 +21,7 @@ use crate::groups::{Group, Member, PARTITION_REPLICAS_MAX, control_voters, contr
 /// Partitions that one call changes at most: each is copied to a new node meanwhile.
 pub const PARTITIONS_CHANGED_MAX: usize = 8;
 
-/// Who takes part in the raft groups of a datacenter.
+/// The members of the raft groups of a datacenter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupPlan {
     /// The voters of the control group and of the catalog. The first one should lead them.
@@ -57,7 +57,7 @@ pub enum GroupStanding {
     Joining,
     /// It takes part in groups.
     Member,
-    /// It runs, and gives its places to others.
+    /// It is running, and its replicas move to other nodes.
     Leaving,
     /// It does not run and will never return. A node that is not named is lost too.
     Lost,
@@ -87,9 +87,9 @@ struct Planner<'n> {
     plan: GroupPlan,
     /// The nodes that run, with their racks.
     running: BTreeMap<NodeId, &'n str>,
-    /// Those of them that stay.
+    /// The running nodes that stay.
     members: BTreeSet<NodeId>,
-    /// The members that there will be.
+    /// The expected number of members.
     members_expected: usize,
     /// How many partitions each running node has a replica of.
     held: BTreeMap<NodeId, usize>,
@@ -148,7 +148,7 @@ impl<'n> Planner<'n> {
         let [present, expected] = [self.members.len(), self.members_expected];
         let wanted = present.min(PARTITION_REPLICAS_MAX)..=expected.min(PARTITION_REPLICAS_MAX);
         let mut changed = 0;
-        // Those that are closest to losing data come first.
+        // The groups that are closest to losing data come first.
         for urgency in [Urgency::Lost, Urgency::Leaving, Urgency::Count] {
             for partition in 0..self.plan.partitions.len() {
                 if changed == PARTITIONS_CHANGED_MAX {
@@ -161,7 +161,7 @@ impl<'n> Planner<'n> {
                     changed += 1;
                 }
             }
-            // Each of them changes once: what is less urgent waits for the next call.
+            // Each partition changes at most once per call, so less urgent changes wait for the next call.
             if changed > 0 {
                 return;
             }
@@ -187,8 +187,8 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The change that a group needs to have its replicas on nodes that stay: at least as many as these allow, and no
-    /// more than there will be places for.
+    /// The change that a group needs to have its replicas on nodes that stay: at least as many replicas as these nodes
+    /// allow, and no more than the expected members can hold.
     fn next_change(
         &self,
         replicas: &[NodeId],
@@ -200,7 +200,7 @@ impl<'n> Planner<'n> {
         if remaining * 2 <= replicas.len() {
             return None; // without a majority it can't change
         }
-        // The node with the fewest replicas, of those one in another rack.
+        // Prefers the node with the fewest replicas, and on a tie a node in another rack.
         let racks_without = |left_out: Option<NodeId>| -> BTreeSet<&str> {
             let others = replicas.iter().filter(|node| Some(**node) != left_out);
             others.filter_map(|node| self.running.get(node).copied()).collect()
@@ -214,7 +214,7 @@ impl<'n> Planner<'n> {
         let successor = |left_out| if is_surplus { None } else { candidate(left_out) };
         if lost.is_some() {
             let add = successor(lost);
-            // Otherwise its place waits for a node that joins.
+            // Otherwise the replacement waits for a joining node.
             return (is_surplus || add.is_some()).then_some(Change { remove: lost, add, urgency: Urgency::Lost });
         }
         let leaving = replicas.iter().copied().find(|node| !self.members.contains(node));
@@ -233,7 +233,8 @@ impl<'n> Planner<'n> {
             return candidate(None).map(|node| Change { remove: None, add: Some(node), urgency });
         }
         if is_surplus {
-            // One whose rack has another replica, of those the node with the most replicas. The first one leads.
+            // Removes a replica that shares its rack, preferably from the node with the most replicas. The first one
+            // leads.
             let others = replicas.iter().copied().enumerate();
             let surplus = others.max_by_key(|(place, node)| {
                 (racks_without(Some(*node)).contains(self.running[node]), load(*node), *place)
@@ -259,7 +260,7 @@ impl<'n> Planner<'n> {
                 let is_movable = replicas.contains(&from) && !replicas.contains(&to);
                 is_movable && !changed.contains(partition) && self.is_whole(replicas)
             });
-            // The one whose racks gain the most; a leader moves last.
+            // Prefers the partition whose rack spread improves most. A leader moves last.
             let best = movable.min_by_key(|partition| {
                 let group = &self.plan.partitions[*partition];
                 (self.repeated_racks_change(&group.replicas, from, to), group.leader == from, *partition)
@@ -271,7 +272,7 @@ impl<'n> Planner<'n> {
         !changed.is_empty()
     }
 
-    /// Whether all replicas of a group are on nodes that stay: others have lost their majority.
+    /// Whether all replicas of a group are on nodes that stay. Any other group has lost their majority.
     fn is_whole(&self, replicas: &[NodeId]) -> bool {
         replicas.iter().all(|node| self.members.contains(node))
     }
@@ -286,8 +287,8 @@ impl<'n> Planner<'n> {
         repeated(true) - repeated(false)
     }
 
-    /// Gives one partition whose replicas share a rack a replica in another one. Another partition takes the place that
-    /// becomes free, unless the nodes stay balanced without that.
+    /// For one partition whose replicas share a rack, moves a replica to another rack. Another partition takes the
+    /// place that becomes free, unless the nodes stay balanced without that.
     fn spread_over_racks(&mut self) -> bool {
         let mut vain = BTreeSet::new();
         for partition in 0..self.plan.partitions.len() {
@@ -327,7 +328,8 @@ impl<'n> Planner<'n> {
         led
     }
 
-    /// Lets other replicas lead, until the nodes lead as many partitions each, but for one. No data moves.
+    /// Changes preferred leaders until the numbers of partitions that the nodes lead differ by at most one. No data
+    /// moves.
     fn balance_leaders(&mut self) {
         while let Some(path) = self.shorter_lead() {
             for (partition, leader) in path {
@@ -336,8 +338,8 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The partitions whose leaders change so that a node leads one partition less, and one that leads at least two
-    /// less leads one more. The nodes between them only pass one on.
+    /// A chain of leader changes after which one node leads one partition fewer, and a node that leads at least two
+    /// fewer leads one more. Each node in between gains one partition and gives up another.
     fn shorter_lead(&self) -> Option<Vec<(usize, NodeId)>> {
         let led = self.led();
         let mut busiest: Vec<NodeId> = led.keys().copied().collect();
@@ -381,7 +383,7 @@ enum Urgency {
     Count,
 }
 
-/// One node more, less, or another one.
+/// Adds, removes or replaces one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Change {
     remove: Option<NodeId>,

@@ -13,7 +13,7 @@ use meridian_types::NodeId;
 /// Most replicas of a partition.
 pub const PARTITION_REPLICAS_MAX: usize = 3;
 
-/// A node and the rack that it stands in.
+/// A node and its rack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     pub node: NodeId,
@@ -28,8 +28,8 @@ pub struct Group {
     pub leader: NodeId,
 }
 
-/// How many nodes vote in the control group of so many: an odd number, so that no vote is wasted, and at most five.
-/// Two nodes have one voter: a second one would only make the group fail more often.
+/// How many nodes vote in the control group of a datacenter with this many nodes: an odd number, so that no vote is
+/// wasted, and at most five. Two nodes have one voter: a second one would only make the group fail more often.
 #[must_use]
 pub const fn control_voters_count(nodes: usize) -> usize {
     match nodes {
@@ -48,7 +48,8 @@ pub fn control_voters(members: &[Member]) -> Vec<NodeId> {
     voters
 }
 
-/// The replicas of `partitions` partitions, partition p at p: on three nodes, or on all of fewer.
+/// The replicas of `partitions` partitions, indexed by partition. Each is on three nodes, or on all nodes if there are
+/// fewer.
 #[must_use]
 pub fn partition_groups(members: &[Member], partitions: u16) -> Vec<Group> {
     let nodes = interleaved(members);
@@ -59,7 +60,7 @@ pub fn partition_groups(members: &[Member], partitions: u16) -> Vec<Group> {
     let mut led: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
     (0..usize::from(partitions))
         .map(|partition| {
-            // In turns, so that no node is ever more than one ahead.
+            // Round-robin, so that no node is ever more than one replica ahead.
             let dealt: Vec<NodeId> =
                 (0..replicas).map(|replica| nodes[(partition * replicas + replica) % nodes.len()]).collect();
             let leader = *dealt.iter().min_by_key(|node| led[node]).expect("at least one replica");

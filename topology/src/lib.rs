@@ -1,11 +1,11 @@
 //! The tree of datacenters, racks and nodes, and where the copies of a replica code go. Pure.
 //!
-//! What it is for: one policy that both selects and validates placements, the planner that repairs them, the one that
-//! moves raft groups, and the one that reads volumes again. What it does not do: know by itself who is alive, or decide
-//! (only the control group does).
+//! This crate contains one policy that both selects and validates placements, and the planners for repair, for moving
+//! raft groups and for verifying volumes. It does not track which nodes are alive, and it makes no decisions: only the
+//! control group does.
 //!
-//! Invariants: the letters of a code are met exactly or the placement is refused with what is missing, never silently
-//! degraded; the same tree gives the same result everywhere.
+//! Invariants: the digits of a code are met exactly or the placement is refused with an error that names what is
+//! missing, and is never silently degraded; the same tree gives the same result everywhere.
 
 mod confirmation;
 mod error;

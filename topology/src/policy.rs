@@ -1,8 +1,7 @@
-//! The placement policy of a replica code: it selects sets of replicas, and says of a given set whether it meets the
-//! code.
+//! The placement policy of a replica code: it selects sets of replicas, and checks whether a given set meets the code.
 //!
-//! `x` counts mirrors in other datacenters, validated against the members; `y` copies in other racks, each in a rack of
-//! its own, and `z` copies on other nodes of the primary's rack, both validated against live nodes
+//! `x` counts mirrors in other datacenters, validated against the members. `y` counts copies in other racks, each in a
+//! rack of its own, and `z` counts copies on other nodes of the primary's rack, both validated against live nodes
 //! (code-fits-machines).
 //!
 //! Invariants: whatever `select_*` returns passes `validate_*`; a refusal means that no set exists.
@@ -18,7 +17,7 @@ use crate::{Datacenter, Node, PlacementError, Tree};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
     code: ReplicaCode,
-    /// What a node must have free to be selected.
+    /// The free space that a node needs to be selected.
     free_bytes_min: u64,
 }
 
@@ -60,7 +59,7 @@ impl Policy {
         let primary = primary.unwrap_or(home.nodes[0].0);
         let neighbours = home.nodes.iter().map(|(id, _)| *id).filter(|id| *id != primary).take(same_rack);
 
-        // One node of each other rack: the preferred node stands for its rack.
+        // One node of each other rack: the preferred node represents its rack.
         let mut others: Vec<_> =
             racks.iter().filter(|other| other.rack != home.rack).map(|other| other.nodes[0]).collect();
         if others.len() < other_racks {
@@ -72,7 +71,8 @@ impl Policy {
         Ok(LocalSet { primary, secondaries })
     }
 
-    /// Whether `set` meets y and z exactly, on live nodes of `datacenter`. Space does not count: the copies are there.
+    /// Whether `set` meets y and z exactly, on live nodes of `datacenter`. Space does not count: the copies exist
+    /// already.
     ///
     /// # Errors
     /// The first thing that is wrong with the set.

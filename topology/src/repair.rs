@@ -1,11 +1,11 @@
-//! The repair planner: from what a datacenter has, and what its replica codes demand, to a short list of steps. Pure.
+//! The repair planner: computes a short list of steps from the state of a datacenter and its replica codes. Pure.
 //!
-//! It replaces what is lost, moves what lies on nodes that are being drained or leave, and evens out what nodes hold.
-//! It does not execute steps, and does not remember them: a step that was committed is part of the next state.
+//! It replaces lost replicas, moves data off nodes that are draining or leaving, and balances data across nodes. It
+//! does not execute steps, and does not remember them: a step that was committed is part of the next state.
 //!
 //! Invariants:
 //! - No step reduces the number of complete replicas: a copy takes the place of another replica when it is complete,
-//!   and a file is dropped when what replaced it is complete (`old-mirror-counts`).
+//!   and a file is dropped when its replacement is complete (`old-mirror-counts`).
 //! - Without further faults, repeated plans end with every code met that the live nodes can meet.
 //! - The same state gives the same plan.
 
@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{NodeId, Plant, Planted, ReplicaCode, Sound, VolumeId};
 
-/// For how long gossip has missed a node, by what follows from it.
+/// How long gossip has not heard from a node, classified by the consequences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Standing {
     #[default]
     Live,
-    /// The volumes that it orders end.
+    /// The volumes whose primary it is are sealed.
     Missed,
     /// Other nodes take over its duties for new bytes; its files are expected back.
     Silent,
@@ -34,15 +34,15 @@ pub struct RepairNode {
     pub standing: Standing,
     /// It will never return.
     pub lost: bool,
-    /// It takes nothing new, and what it has is moved. Its open volumes end if other nodes can take new ones.
+    /// It receives no new data, and its data is moved. Its open volumes are sealed if other nodes can host new ones.
     pub draining: bool,
-    /// It is to be removed: it drains, and its open volumes end in any case.
+    /// It is to be removed: it drains, and its open volumes are sealed in any case.
     pub leaving: bool,
-    /// What replicas may take of its disk.
+    /// The disk space that is available for replicas.
     pub free_bytes: u64,
 }
 
-/// How far the life of a volume has come.
+/// The lifecycle stage of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RepairStage {
     Creating,
@@ -61,7 +61,7 @@ pub struct RepairVolume {
     pub replicas: Vec<NodeId>,
 }
 
-/// How far the mirror of another datacenter's volume has come.
+/// The progress of the mirror of another datacenter's volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MirrorStage {
     /// The volume still grows, or its end is not here. `caught_up`: it has all that counts as durable in this
@@ -88,7 +88,7 @@ pub struct RunningCopy {
     pub to: NodeId,
 }
 
-/// A file that another node's has replaced, or will once that is complete.
+/// A file that is replaced by a file on another node, or will be once that file is complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplacedFile {
     pub volume: VolumeId,
@@ -107,13 +107,14 @@ pub struct RepairState {
     pub mirrors: Vec<RepairMirror>,
     pub copies: Vec<RunningCopy>,
     pub replaced: Vec<ReplacedFile>,
-    /// All nodes have been there for a while, so that data may move only to even out the nodes.
+    /// All nodes have been present for a while, so data may be moved purely for balancing.
     pub balances: bool,
-    /// A node was added and is about to start: what can wait is copied there, and not twice.
+    /// A node was added and is about to start. Copies that can wait are deferred for it, so that data is not copied
+    /// twice.
     pub awaits_node: bool,
 }
 
-/// How much may be under way at once.
+/// Limits for concurrent work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairBudget {
     pub copies_max: usize,
@@ -124,7 +125,7 @@ pub struct RepairBudget {
 /// One change, to be committed before it is carried out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RepairStep {
-    /// End a volume that can't be written to.
+    /// Seal a volume that can't be written to.
     Seal { volume: VolumeId },
     /// Give up a copy: the node that it replaces is back, or its target is gone.
     Cancel { volume: VolumeId, to: NodeId },
@@ -161,7 +162,7 @@ pub fn plan_repair_planted(plant: impl Plant, state: &RepairState, budget: Repai
 const UNEVEN_SHARE: u64 = 10;
 /// How many of the fullest and of the emptiest nodes are considered for one move.
 const BALANCED_NODES_MAX: usize = 4;
-/// Smaller differences of free space are noise: reports of different moments.
+/// Smaller differences of free space are noise, because the nodes report at different times.
 const FREE_BYTES_STEP: u64 = 1 << 30;
 
 struct Planner<'a> {
@@ -174,11 +175,11 @@ struct Planner<'a> {
 /// A replica that is to be replaced; the smallest is the most urgent.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Need {
-    /// Nothing is missing: a node is being drained, or the replicas stand in other racks than the code says.
+    /// Nothing is missing: a node is being drained, or the replicas are not in the racks that the code requires.
     is_move: bool,
     copies_left: usize,
     volume: VolumeId,
-    /// The place of the volume in the state.
+    /// The index of the volume in the state.
     index: usize,
 }
 
@@ -237,7 +238,8 @@ impl<'a> Planner<'a> {
         self.state.volumes.iter().filter(is_due).map(|volume| RepairStep::Seal { volume: volume.volume })
     }
 
-    /// Whether an open volume ends because one of its nodes is emptied. A drain alone must not stop the writes.
+    /// Whether an open volume must be sealed because one of its nodes is being emptied. A drain alone must not stop the
+    /// writes.
     fn is_to_be_vacated(&self, volume: &RepairVolume) -> bool {
         let has_other_place = || {
             let usable = self.state.nodes.iter().filter(|(id, node)| node.free_bytes > 0 && self.takes_copies(**id));
@@ -276,8 +278,8 @@ impl<'a> Planner<'a> {
                 MirrorStage::Whole | MirrorStage::FetchedAgain if self.state.awaits_node => false,
                 MirrorStage::Whole | MirrorStage::FetchedAgain => self.standing(from) == Standing::Gone || is_emptied,
             };
-            // A node that is back has all of it already. One that was there all the time gave it away to even out the
-            // nodes.
+            // A node that has returned already has the whole mirror. A node that was never absent gave the mirror away
+            // for balancing.
             let is_fetched = stage == MirrorStage::FetchedAgain && !self.state.balances;
             let back = former.get(&volume).copied().filter(|_| is_fetched);
             let is_free = |node: &NodeId| *node != from && !self.is_to_be_dropped(volume, *node);
@@ -331,7 +333,8 @@ impl<'a> Planner<'a> {
                 break;
             }
             let volume = &self.state.volumes[need.index];
-            // Elsewhere each node is filled up in turn, so that nothing has to move again.
+            // Busy nodes are avoided only for a volume with one copy left. Otherwise each node is filled up in turn, so
+            // that nothing has to move again.
             let is_busy = |node: NodeId| {
                 need.copies_left == 1 && running.get(&node).is_some_and(|count| *count >= budget.copies_per_node_max)
             };
@@ -356,7 +359,7 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// Bytes of sealed volumes on each node that takes copies, when the copies that were begun are complete.
+    /// Bytes of sealed volumes on each node that accepts copies, when the copies that were begun are complete.
     fn held_bytes(&self) -> BTreeMap<NodeId, u64> {
         let usable = self.state.nodes.keys().filter(|node| self.takes_copies(**node));
         let mut held: BTreeMap<NodeId, u64> = usable.map(|node| (*node, 0)).collect();
@@ -371,7 +374,8 @@ impl<'a> Planner<'a> {
         held
     }
 
-    /// Copies of sealed volumes from the fullest nodes to the emptiest. Each makes them more equal, so that they end.
+    /// Copies of sealed volumes from the fullest nodes to the emptiest. Each copy reduces the imbalance, so balancing
+    /// terminates.
     fn balance_replicas(&self, budget: RepairBudget) -> Vec<RepairStep> {
         let mut held = self.held_bytes();
         let (mut steps, mut moved) = (Vec::new(), BTreeSet::new());
@@ -387,7 +391,7 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// A volume whose move makes two nodes more equal, and that keeps to its code.
+    /// A volume whose move reduces the imbalance between two nodes and still meets its code.
     fn evening_move(
         &self,
         held: &BTreeMap<NodeId, u64>,
@@ -486,7 +490,7 @@ impl<'a> Planner<'a> {
         self.state.nodes.get(&node).map(|node| node.rack.as_str())
     }
 
-    /// Whether the replicas stand as the code's y and z say, whatever state their nodes are in.
+    /// Whether the replicas are placed as the code's y and z require, whatever state their nodes are in.
     fn is_met(&self, volume: &RepairVolume) -> bool {
         let (in_home, elsewhere) = wanted(volume.code);
         let home = volume.replicas.first().and_then(|primary| self.rack(*primary));
@@ -515,7 +519,8 @@ impl<'a> Planner<'a> {
         let usable: Vec<NodeId> = usable.into_iter().map(|(id, _)| *id).collect();
         let stays = |node: &&NodeId| !self.is_to_be_replaced(**node, copies_left) && !self.is_draining(**node);
         let staying: Vec<NodeId> = volume.replicas.iter().filter(stays).copied().collect();
-        // A code has few letters, so there are few subsets. All of them come first, then those without one, and so on.
+        // A code has small digits, so there are few subsets. The full set comes first, then the sets with one node
+        // less, and so on.
         let mut subsets: Vec<u32> = (0..1 << staying.len()).collect();
         subsets.sort_by_key(|subset| (Reverse(subset.count_ones()), *subset));
         subsets.into_iter().find_map(|subset| {

@@ -1,8 +1,8 @@
 //! The tree: datacenters, their racks, their nodes with what is known of each.
 //!
-//! It is a value: the caller builds it from the registry and from what gossip says, and passes it to a policy.
+//! It is a value: the caller builds it from the registry and from gossip, and passes it to a policy.
 //!
-//! Invariants: a node id stands once in a datacenter; iteration is in the order of ids and rack names.
+//! Invariants: a node id appears once in a datacenter; iteration is in the order of ids and rack names.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub struct Rack {
     nodes: BTreeMap<NodeId, Node>,
 }
 
-/// What placement wants to know of a node.
+/// The properties of a node that placement needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Node {
     pub live: bool,
@@ -36,14 +36,14 @@ pub struct Node {
 }
 
 impl Tree {
-    /// Adds a datacenter without racks; one that is there already keeps its racks and takes the name.
+    /// Adds a datacenter without racks; an existing one keeps its racks and gets the new name.
     pub fn add_datacenter(&mut self, id: DatacenterId, name: DatacenterName) {
         let racks = self.datacenters.remove(&id).map(|datacenter| datacenter.racks).unwrap_or_default();
         self.datacenters.insert(id, Datacenter { name, racks });
     }
 
     /// # Errors
-    /// `UnknownDatacenter`, or `NodeKnown` when the id stands in any rack of the datacenter.
+    /// `UnknownDatacenter`, or `NodeKnown` when the id exists in any rack of the datacenter.
     pub fn add_node(
         &mut self,
         datacenter: DatacenterId,
@@ -72,7 +72,7 @@ impl Tree {
 }
 
 impl Datacenter {
-    /// The rack that a node stands in, and what is known of the node.
+    /// The rack of a node, and what is known of the node.
     pub fn find(&self, id: NodeId) -> Option<(&str, Node)> {
         self.racks.iter().find_map(|(name, rack)| Some((name.as_str(), *rack.nodes.get(&id)?)))
     }

@@ -10,7 +10,7 @@
 
 use meridian_types::VolumeId;
 
-/// The share of the period in which a round is read. The rest is for stops.
+/// The share of the period in which a round is read. The rest is a margin for downtime.
 const ROUND_PERCENT: u64 = 90;
 /// The longest wait for the next step: files may have grown meanwhile.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -23,13 +23,13 @@ pub struct FileToVerify {
     pub length: u64,
 }
 
-/// How far a node has come. Times are in milliseconds since the Unix epoch.
+/// The verification progress of a node. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VerifyRound {
     pub began_ms: u64,
-    /// The file that is read, and how much of it was.
+    /// The file that is being read, and how many of its bytes were read.
     pub position: Option<(VolumeId, u64)>,
-    /// Begin and end of the round before.
+    /// The start and end of the previous round.
     pub last: Option<(u64, u64)>,
 }
 
@@ -40,7 +40,7 @@ pub enum VerifyStep {
         volume: VolumeId,
         offset: u64,
     },
-    /// The round is ahead of its time.
+    /// The round is ahead of schedule.
     Wait {
         ms: u64,
     },
@@ -75,14 +75,14 @@ impl VerifyRound {
         *self = Self { began_ms: now_ms, position: None, last: Some((self.began_ms, now_ms)) };
     }
 
-    /// Bytes that were read in this round, and of how many.
+    /// Bytes that were read in this round, and the total.
     pub fn progress(&self, files: &[FileToVerify]) -> (u64, u64) {
         let done = files.iter().map(|file| self.read_of(file)).sum();
         (done, files.iter().map(|file| file.length).sum())
     }
 
-    /// Since when every byte was read again, or written: what is read next was read at the same place of the round
-    /// before. Without one, since the first round began.
+    /// The time since which every byte was verified or written: when the previous round read the position that is read
+    /// next. Without a previous round, the start of the first round.
     pub fn verified_since_ms(&self, files: &[FileToVerify]) -> u64 {
         let Some((began_ms, ended_ms)) = self.last else { return self.began_ms };
         let (done, total) = self.progress(files);

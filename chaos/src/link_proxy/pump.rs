@@ -90,7 +90,7 @@ impl<'a> Pump<'a> {
                 Content::Bytes(bytes) if !is_receiver_gone && to.write_all(&bytes).await.is_ok() => {
                     self.tally.delivered(size);
                 }
-                // The sender learns it from the pump of the other direction.
+                // The pump of the other direction reports this to the sender.
                 Content::Bytes(_) => {
                     is_receiver_gone = true;
                     self.tally.lost(size);

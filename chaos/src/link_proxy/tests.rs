@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{BUFFER_SIZE_MAX, Direction, Flow, LinkCounters, LinkProxy};
 
-/// Timeout of everything here; far more than it needs.
+/// Timeout of every wait in these tests. It is far longer than needed.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A server that returns its accepted connections, behind a proxy.

@@ -1,10 +1,10 @@
-//! Which rows of volumes and mirrors commands have changed: a node then reads only these again, because it may know
+//! Tracks which volume and mirror rows were changed by commands. A node rereads only these rows, because it may know
 //! 100,000 of them, and commands are applied every second.
 //!
-//! It relies on `ControlState::registry_version`, which each change of such a row raises. The state that a view shows
-//! is compared by it with what was noted, so that a state that was replaced by a copy, without commands, is noticed.
+//! Tracking relies on `ControlState::registry_version`, which each change of such a row increments. The version in a
+//! view is compared with the recorded version. This detects a state that was replaced by a copy instead of by commands.
 //!
-//! Invariant: what changed between two versions is either known completely or reported as unknown.
+//! Invariant: the changes between two versions are either known completely or reported as unknown.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 use crate::ControlMachine;
 use crate::records::{MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
 
-/// The prefixes of the rows that are noted.
+/// The prefixes of the rows that are tracked.
 pub(crate) const NOTED: [u8; 2] = [VOLUMES, MIRRORS];
-/// More changes than this since the last look cost as much as reading all rows.
+/// More changes than this since the last read cost as much as reading all rows.
 const CHANGES_MAX: usize = 10_000;
 
 /// The version of the volumes and mirrors in a view.
@@ -30,7 +30,7 @@ pub(crate) fn registry_version(kv: &dyn KvRead) -> Result<u64, RowError> {
     })
 }
 
-/// A `ControlMachine` that notes what its commands change.
+/// A `ControlMachine` that records which rows its commands change.
 pub(crate) struct NotingMachine {
     machine: ControlMachine,
     changes: Arc<Changes>,
@@ -47,7 +47,7 @@ impl Machine for NotingMachine {
         let before = registry_version(view);
         let response = self.machine.apply(view, command)?;
         if let (Ok(before), Ok(after)) = (before, registry_version(view)) {
-            // The writes of earlier commands of the same batch are among them: they are read once more.
+            // This includes the writes of earlier commands of the same batch. Those rows are read once more.
             let written = NOTED.iter().flat_map(|prefix| view.writes().range(vec![*prefix]..vec![*prefix + 1]));
             self.changes.note((before, after), written.map(|(key, _)| key));
         }

@@ -1,8 +1,9 @@
 //! The cluster map: the nodes of a datacenter and the members of its raft groups, as one value with a version. Pure:
 //! part of the state machine.
 //!
-//! Each datacenter changes only its own map. Of the others it keeps the newest version that it has received, so that
-//! every node finds them after a restart, whatever has become of the nodes that its configuration names.
+//! Each datacenter changes only its own map. For each other datacenter it keeps the newest version that it has
+//! received. Every node can therefore find the other datacenters after a restart, even if the nodes in its
+//! configuration are gone.
 //!
 //! Invariants:
 //! - The id and the name of a node are never given to another one: removed nodes stay in the map.
@@ -24,7 +25,7 @@ use crate::records::{
 };
 use crate::{ControlError, NodeInfo};
 
-/// The life of a node in its datacenter. It only moves forward, except that a leaving node may stay.
+/// The lifecycle state of a node in its datacenter. It only moves forward, except that a leaving node may stay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NodeState {
     /// Added, and not started yet.
@@ -50,7 +51,7 @@ impl NodeState {
 /// Where a node is reached. Addresses are `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAddresses {
-    /// Its certificate names it by the name in here.
+    /// The node's certificate carries the name in this field.
     pub info: NodeInfo,
     pub gossip: String,
     /// The gRPC and the bulk port as nodes of other datacenters reach them.
@@ -70,16 +71,16 @@ pub struct MapNode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionMembers {
     pub replicas: Vec<NodeId>,
-    /// Leads it when it can.
+    /// The preferred leader of the partition.
     pub leader: NodeId,
 }
 
 /// The members of the raft groups of a datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GroupMap {
-    /// The voters of the control group and of the catalog; the first one leads when it can.
+    /// The voters of the control group and of the catalog; the first one is the preferred leader.
     pub control: Vec<NodeId>,
-    /// The nodes that follow both without a vote.
+    /// The nodes that follow both groups without a vote.
     pub learners: Vec<NodeId>,
     /// The replicas of each partition, in order.
     pub partitions: Vec<PartitionMembers>,
@@ -124,12 +125,12 @@ impl DatacenterMap {
         self.nodes.iter().find(|known| known.id == node)
     }
 
-    /// Those that were not removed.
+    /// The nodes that were not removed.
     pub fn present(&self) -> impl Iterator<Item = &MapNode> {
         self.nodes.iter().filter(|node| node.state != NodeState::Removed)
     }
 
-    /// As it is sent to other nodes: a row with its checksum.
+    /// Encodes the map for transfer to other nodes, as a row with its checksum.
     pub fn encode(&self) -> Vec<u8> {
         Row::Map(self.clone()).encode()
     }
@@ -180,7 +181,7 @@ fn committed(view: &mut Overlay<'_>, state: ControlState) -> Response {
     Response::RepairCommitted
 }
 
-/// Takes the first map of the own datacenter, or a newer one of another datacenter.
+/// Accepts the first map of this datacenter, or a newer map of another datacenter.
 pub(crate) fn learn(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -201,7 +202,8 @@ pub(crate) fn learn(
     Ok(committed(view, state))
 }
 
-/// Adds a node under an id that no other node has ever had. Repeated, it changes nothing until the node has started.
+/// Adds a node under an id that no other node has ever had. A repeated command changes nothing until the node has
+/// started.
 pub(crate) fn add_node(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -279,7 +281,7 @@ pub(crate) fn set_node_state(
                 if let Row::Progress(progress) = row
                     && progress.node == node
                 {
-                    view.delete(progress_key(progress.source, node)); // it reports no more
+                    view.delete(progress_key(progress.source, node)); // the node sends no more reports
                 }
             }
         }
@@ -312,7 +314,7 @@ fn is_needed(view: &Overlay<'_>, node: NodeId) -> Result<bool, Failure> {
     Ok(false)
 }
 
-/// The node is lost; part of `LoseNode`.
+/// Marks the node as lost; part of `LoseNode`.
 pub(crate) fn lose(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId) -> Result<(), Failure> {
     let Some(mut map) = read_map(view, own)? else { return Ok(()) };
     if map.node(node).is_some_and(|known| known.state != NodeState::Removed) {
@@ -322,8 +324,8 @@ pub(crate) fn lose(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId) -> R
     Ok(())
 }
 
-/// Sets the voters of the raft groups, which each node then brings about. Refused when the map has changed since they
-/// were planned (`steps-name-their-plan`).
+/// Sets the voters of the raft groups. Each node then carries out the change. Refused when the map has changed since
+/// they were planned (`steps-name-their-plan`).
 pub(crate) fn set_groups(
     view: &mut Overlay<'_>,
     state: ControlState,

@@ -1,10 +1,10 @@
 //! Commands of the control group and the responses of `apply`: docs/formats/control.md.
 //!
-//! A command's bytes are the raft entry's payload and so are durable. Each is safe to give again after an unknown
-//! outcome: a repeated registration is known by its session, a repeated lease or creation leaves an unused range or
-//! volume behind, a repeated seal is known by its epoch, and the rest only move forward.
+//! A command's bytes are the raft entry's payload and so are durable. Each command is safe to retry after an unknown
+//! outcome. A repeated registration is recognized by its session, and a repeated seal by its epoch. A repeated lease or
+//! creation leaves an unused range or volume behind. All other commands only move the state forward.
 //!
-//! Invariants: variants are only ever added at the end; a command says all that `apply` needs.
+//! Invariants: variants are only ever added at the end; a command contains everything that `apply` needs.
 
 use bytes::Bytes;
 use meridian_types::{
@@ -28,7 +28,7 @@ pub enum Command {
     RegisterNode { node: NodeId, info: NodeInfo, boot_counter: u64, session: RequestId },
     /// Refused when the counter went back within one incarnation (rollback-detected).
     RegisterPeer(PeerRecord),
-    /// Leases the next `count` needle keys to `node`, for good (ids-issued-once).
+    /// Leases the next `count` needle keys to `node`, permanently (ids-issued-once).
     LeaseKeys { node: NodeId, count: u64 },
     /// Registers a volume under the next id (ids-issued-once). `created` is the proposer's stamp; refused unless it is
     /// above the registry's closed timestamp (closed-before-watermark).
@@ -39,51 +39,53 @@ pub enum Command {
         mirrors: Vec<DatacenterId>,
         created: Timestamp,
     },
-    /// The volume's files are made: from now on it may take appends, and a missing file is a loss.
+    /// The volume's files were created. From now on the volume may accept appends, and a missing file is a loss.
     OpenVolume { volume: VolumeId },
-    /// Fences the volume: no append under `epoch` is acknowledged any more (seal-keeps-acknowledged). Repeated under
-    /// the epoch that it left behind it changes nothing.
+    /// Fences the volume: no append under `epoch` is acknowledged any more (seal-keeps-acknowledged). Repeating the
+    /// command with the resulting epoch changes nothing.
     BeginSeal { volume: VolumeId, epoch: Epoch },
     /// Every complete replica of `epoch` that replied has at least `length` bytes.
     FinishSeal { volume: VolumeId, epoch: Epoch, length: u64 },
     /// No volume is created at or below `at` any more (closed-before-watermark).
     CloseRegistry { at: Timestamp },
-    /// What one node has of all sources; `partitions` is the cluster's P, `close` as in `CloseRegistry`. A datacenter's
-    /// watermark is the least of its nodes' and partitions' (closed-before-watermark).
+    /// One node's replication progress for all sources; `partitions` is the cluster's P, `close` as in `CloseRegistry`.
+    /// A datacenter's watermark is the minimum over its nodes and partitions (closed-before-watermark).
     Report { node: NodeId, partitions: u16, reports: Vec<NodeReport>, close: Option<Timestamp> },
-    /// Gives mirrors of other datacenters' volumes to a node; a volume that has one keeps it.
+    /// Assigns mirrors of other datacenters' volumes to a node. A mirror that is already assigned stays on its node.
     AssignMirrors { volumes: Vec<VolumeId>, node: NodeId },
-    /// Takes no further volume there, or again.
+    /// Stops or resumes the placement of new volumes on a node.
     DrainNode { node: NodeId, draining: bool },
-    /// The disks of this datacenter went back in time (ids-issued-once, rollback-detected): every volume of `node` that
-    /// could take appends is given up, and ids and keys go on far above what the forgotten time may have issued. Once
-    /// an incarnation.
+    /// The disks of this datacenter went back in time (ids-issued-once, rollback-detected). Every volume of `node` that
+    /// could accept appends is given up. Ids and keys continue far above any that may have been issued in the lost
+    /// period. Takes effect once per incarnation.
     Renew { node: NodeId, incarnation: Incarnation },
-    /// Gives those of the mirrors that `from` holds, for it is gone, to `to`, whose progress then counts from zero.
+    /// Reassigns to `to` those of the mirrors that `from` holds, because `from` is gone. The progress of `to` then
+    /// counts from zero.
     MoveMirrors { volumes: Vec<VolumeId>, from: NodeId, to: NodeId },
-    /// Ends a volume that is still `Creating`, and so never took an append, with its header: its nodes did not all make
-    /// their files, or the node that was to make them is gone.
+    /// Seals a volume that is still `Creating` at the end of its header. Such a volume never accepted an append. Either
+    /// not all of its nodes created their files, or the node that was to create them is gone.
     AbandonVolume { volume: VolumeId },
     /// Every node understands the versions of commands and rows up to `to`: from now on they may be used, and no older
     /// node starts.
     RaiseFeatureLevel { to: FeatureLevel },
-    /// Begins a copy of a sealed volume; refused when it was planned on other replicas than there are.
+    /// Begins a copy of a sealed volume; refused when it was planned on replicas that differ from the current ones.
     BeginCopy(CopyRecord),
     /// The copy is complete: it takes the place of the replica that it was made for.
     FinishCopy { volume: VolumeId, to: NodeId },
-    /// Gives up a copy; what is there of it is deleted.
+    /// Cancels a copy. The partial file is deleted.
     CancelCopy { volume: VolumeId, to: NodeId },
-    /// Lets a node delete files that other nodes' have replaced.
+    /// Lets a node delete files that were replaced by files on other nodes.
     DropFiles { node: NodeId, volumes: Vec<VolumeId> },
-    /// It has deleted them.
+    /// The node has deleted the files that `DropFiles` named.
     FilesDropped { node: NodeId, volumes: Vec<VolumeId> },
-    /// The node has all of these mirrors of sealed volumes.
+    /// These mirrors of sealed volumes are complete on the node.
     CompleteMirrors { node: NodeId, volumes: Vec<VolumeId> },
-    /// The node will never return: what it held is repaired from other copies.
+    /// The node will never return. Its data is repaired from other copies.
     LoseNode { node: NodeId },
     /// Pauses repair, or lets it continue.
     SetRepair(RepairSettings),
-    /// The node has no live needle in these sealed volumes. One is dropped when all of its replicas say so.
+    /// The node has no live needle in these sealed volumes. A volume is dropped when all of its replicas have reported
+    /// this.
     ReportEmpty { node: NodeId, volumes: Vec<VolumeId> },
     /// The datacenters of these volumes have dropped them, so `node` deletes its mirrors.
     DropMirrors { node: NodeId, volumes: Vec<VolumeId> },
@@ -93,7 +95,7 @@ pub enum Command {
     AddNode(NodeAddresses),
     /// Lets a node leave or stay, or removes one that nothing needs any more.
     SetNodeState { node: NodeId, state: NodeState },
-    /// Sets the voters of the raft groups; refused unless the map still has the version that they were planned on.
+    /// Sets the voters of the raft groups; refused unless the map still has the version that the change was planned on.
     SetGroups { version: u64, groups: GroupMap },
     /// As `CreateVolume`, for blobs with this time to live.
     CreateExpiringVolume {
@@ -106,20 +108,20 @@ pub enum Command {
     },
     /// Drops those of the volumes whose blobs have all expired at this time.
     DropExpired { volumes: Vec<VolumeId>, at: Timestamp },
-    /// All disks of this datacenter were lost, and its groups are new. Ids and keys go on above what any earlier
-    /// incarnation can have issued, and no volume is created before those of which others have mirrors are known. Once
-    /// an incarnation.
+    /// All disks of this datacenter were lost, and its groups are new. Ids and keys continue above any that an earlier
+    /// incarnation can have issued. No volume is created until the volumes that other datacenters mirror are known.
+    /// Takes effect once per incarnation.
     FoundAgain { incarnation: Incarnation, began: Timestamp },
-    /// Registers volumes of which only other datacenters have copies, sealed where these end. Refused once all are
-    /// known.
+    /// Registers volumes of which only other datacenters have copies, sealed at the length of these copies. Refused
+    /// once all volumes are known.
     AdoptVolumes { volumes: Vec<VolumeRecord> },
-    /// The rebuild that `FoundAgain` began has come this far; it never goes back.
+    /// The rebuild that `FoundAgain` began has reached this stage. The stage never goes back.
     AdvanceRebuild { incarnation: Incarnation, to: RebuildStage },
     /// From now on these datacenters mirror the volumes.
     SetMirrors { volumes: Vec<(VolumeId, Vec<DatacenterId>)> },
 }
 
-/// What `apply` made of a command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
     /// The datacenter's boot counter, raised by the registration.
@@ -143,7 +145,7 @@ pub enum Response {
     Node(NodeRecord),
     Renewed,
     FeatureLevelRaised,
-    /// A command of repair has changed what it says, or had done so before.
+    /// A repair command took effect, now or earlier.
     RepairCommitted,
     /// The id of a node that was added.
     NodeAdded(NodeId),
@@ -158,7 +160,7 @@ pub enum Refusal {
     PeerWentBack {
         registered: u64,
     },
-    /// Stamp again above this (closed-before-watermark).
+    /// The proposer must retry with a stamp above this (closed-before-watermark).
     Restamp {
         above: Timestamp,
     },
@@ -168,7 +170,8 @@ pub enum Refusal {
         current: Epoch,
     },
     WrongState(VolumeState),
-    /// Replicas or mirrors that are named twice, are no others, or are not as many as the code says.
+    /// The replicas or mirrors contain a duplicate or the volume's own node or datacenter, or their number does not
+    /// match the code.
     WrongCopies,
     IdsExhausted,
     /// A lease of no keys or of more than `KEYS_IN_LEASE_MAX`.
@@ -177,17 +180,17 @@ pub enum Refusal {
     OwnWatermark,
     /// More volumes in one command than `MIRRORS_IN_COMMAND_MAX`.
     TooManyMirrors,
-    /// A copy was planned on replicas that have changed, or to a node that takes none.
+    /// A copy was planned on replicas that have changed, or to a node that accepts no copies.
     StalePlan,
-    /// The node was given up for good.
+    /// The node was given up permanently.
     NodeRemoved,
     /// This datacenter has no cluster map yet.
     NoMap,
     /// Another node has or had this name.
     NameTaken,
-    /// Too many different times to live have volumes already, or this one is too long.
+    /// Too many different times to live have volumes already, or the requested one is too long.
     TooManyTtls,
-    /// All disks of this datacenter were lost, and it does not know yet which volumes there were.
+    /// All disks of this datacenter were lost, and it does not know yet which volumes existed.
     Rebuilding,
 }
 

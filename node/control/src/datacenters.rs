@@ -1,8 +1,8 @@
-//! The other datacenters as control needs them: whose cluster maps it keeps, and which get mirrors of new volumes. They
-//! change while the node runs.
+//! Control's view of the other datacenters: whose cluster maps it keeps, and which ones get mirrors of new volumes.
+//! These sets change while the node runs.
 //!
-//! The catalog decides who is a member; this is only what was last passed on. Invariant: a new volume gets mirrors only
-//! in members, never in a datacenter that still joins or already leaves (code-fits-machines).
+//! The catalog decides membership. This module only holds the membership that was last passed to it. Invariant: a new
+//! volume gets mirrors only in members, never in a datacenter that is joining or leaving (code-fits-machines).
 
 use std::collections::BTreeSet;
 
@@ -10,20 +10,21 @@ use meridian_types::DatacenterId;
 
 use crate::shell::Control;
 
-/// Both sets include the own datacenter.
+/// Both sets include this datacenter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KnownDatacenters {
     pub all: BTreeSet<DatacenterId>,
-    /// Those that mirrors are placed in.
+    /// The datacenters that mirrors are placed in.
     pub members: BTreeSet<DatacenterId>,
-    /// How many have left, are leaving or were lost: codes that counted on them are met as far as possible.
+    /// The number of datacenters that have left, are leaving or were lost. Codes that relied on them are met as far as
+    /// possible.
     pub departed: u8,
-    /// The own datacenter is leaving.
+    /// This datacenter is leaving.
     pub is_leaving: bool,
 }
 
 impl Control {
-    /// From now on these are the datacenters of the cluster.
+    /// Replaces the datacenters of the cluster.
     pub fn set_datacenters(&self, known: KnownDatacenters) {
         self.inner.writable.place.set_datacenters(known);
     }

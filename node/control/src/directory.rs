@@ -1,4 +1,4 @@
-//! Where the replicas of a volume are, by the control group: what `node/volume-replicas` needs of it.
+//! Looks up the replicas of a volume in the control group, for `node/volume-replicas`.
 //!
 //! Invariants: results come from what this node has applied; once control is gone, nothing is known.
 

@@ -1,8 +1,8 @@
 //! The rows of volumes that are dropped because nothing in them is live any more. Pure: part of the state machine.
 //!
 //! Each node reports the sealed volumes that are empty on its disk. The report of the last replica drops the volume,
-//! and lets all of its nodes delete their files. Other datacenters read in its record that it is dropped, and drop
-//! their mirrors the same way.
+//! and lets all of its nodes delete their files. Other datacenters see in the volume's record that it is dropped, and
+//! drop their mirrors the same way.
 //!
 //! Invariants:
 //! - A volume is dropped only when every replica has reported that it is empty. Deletes are a set that only grows, so
@@ -20,7 +20,7 @@ use crate::records::{ControlState, REPLACED_FILES, Row, copy_key, empty_volume_k
 use crate::repair_rows::{ReplacedFile, check_count, committed, replace_file};
 use crate::{VolumeRecord, VolumeState};
 
-/// A sealed volume in which some of its replicas have no live needle.
+/// A sealed volume that has no live needle on some of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmptyVolume {
     pub volume: VolumeId,
@@ -76,7 +76,7 @@ pub(crate) fn drop_volume(view: &mut Overlay<'_>, mut volume: VolumeRecord) -> R
     Ok(())
 }
 
-/// The datacenters of these volumes have dropped them: their mirrors on `node` go too.
+/// The datacenters of these volumes have dropped them, so their mirrors on `node` are dropped too.
 pub(crate) fn drop_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -165,7 +165,7 @@ mod tests {
         let report = |node| Command::ReportEmpty { node: NodeId(node), volumes: vec![volume] };
         group.apply(report(1));
         group.seal(volume);
-        group.apply(report(2)); // what node 1 said of the open volume does not count
+        group.apply(report(2)); // node 1's report on the open volume does not count
         group.apply(report(3)); // node 3 has no replica
         assert_eq!((group.state(volume), group.deleting(volume)), (VolumeState::Sealed, vec![]));
         group.apply(report(2));

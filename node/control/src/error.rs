@@ -1,4 +1,4 @@
-//! What can go wrong between a caller and the control group.
+//! Errors between a caller and the control group.
 
 use meridian_types::{DatacenterId, NodeId, NodeName, ReplicaCode, VolumeId};
 
@@ -9,10 +9,10 @@ pub enum ControlError {
     NotLeader { leader: Option<NodeId> },
     #[error("the control group is not available: {reason}")]
     Unavailable { reason: String },
-    /// The command may have been committed. Every command is safe to give again.
+    /// The command may have been committed. Every command is safe to retry.
     #[error("the outcome of a control command is unknown")]
     Unknown,
-    /// rollback-detected: its disks were restored from an older copy.
+    /// rollback-detected: the node's disks were restored from an older copy.
     #[error(
         "node {node} registered with boot counter {registered} before and now comes with {given}: its disk went back in \
          time; it must join under a new node id, and its old volumes take no further append"
@@ -23,7 +23,7 @@ pub enum ControlError {
         "datacenter {datacenter} had boot counter {registered} before and now comes with {given} in the same log incarnation"
     )]
     PeerWentBack { datacenter: DatacenterId, registered: u64, given: u64 },
-    /// ids-issued-once, rollback-detected: the volume files know of more than the control group, so ids would be issued
+    /// ids-issued-once, rollback-detected: the volume files are ahead of the control group, so ids would be issued
     /// twice.
     #[error(
         "volume {volume} has a file here that the control group does not account for ({reason}): its state went back in \

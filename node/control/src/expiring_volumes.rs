@@ -1,16 +1,16 @@
 //! Volumes for blobs with a time to live: they are dropped as a whole, without a delete for each blob.
 //!
-//! Such a volume takes blobs of one time to live. When it is created, it is also decided until when fids of it are
-//! assigned, and when it expires. Once no blob can be written to it any more, its primary's node ends it, and after its
-//! expiry the leader of the control group drops it. Other datacenters then drop their mirrors (`dropped_volumes`).
+//! Such a volume accepts blobs of one time to live. Its creation fixes until when its fids are assigned, and when it
+//! expires. Once no blob can be written to it any more, its primary seals it. After its expiry the leader of the
+//! control group drops it. Other datacenters then drop their mirrors (`dropped_volumes`).
 //!
 //! Invariants:
-//! - No blob expires after its volume: a write that would is refused (`node/object`). So no clocks are compared for
-//!   that.
+//! - No blob expires after its volume: a write that would violate this is refused (`node/object`). So this guarantee
+//!   needs no comparison of clocks.
 //! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The time comes from a
-//!   clock that may give stamps.
+//!   clock that is allowed to issue stamps.
 //! - Files are deleted by committed rows (`rows-delete-files`).
-//! - At most `TTLS_MAX` different times to live have volumes that are assigned.
+//! - At most `TTLS_MAX` different times to live have volumes whose fids are being assigned.
 
 use std::collections::BTreeSet;
 
@@ -33,8 +33,8 @@ use crate::{Control, ControlError, VolumeRecord, VolumeState};
 pub const TTLS_MAX: usize = 100;
 /// The longest time to live: timestamps end in 2163.
 pub const TTL_MS_MAX: u64 = 50 * 365 * 24 * 3600 * 1000;
-/// Fids of a volume are assigned for this share of the time to live of its blobs, and for at least this time: so the
-/// space of a blob is returned soon after it has expired.
+/// Fids of a volume are assigned for this share of the time to live of its blobs, and for at least this time. The space
+/// of a blob is therefore freed soon after the blob expires.
 const ASSIGNED_SHARE: u64 = 4;
 const ASSIGNED_MS_MIN: u64 = 10_000;
 /// A fid can be written for this long: as long as its token is valid, or as its blob would live.
@@ -46,7 +46,7 @@ const DROPPED_AFTER_MS: u64 = 10_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct VolumeClass {
     pub(crate) code: ReplicaCode,
-    /// The time to live of its blobs; `None` for objects, and blobs that stay.
+    /// The time to live of its blobs; `None` for objects, and blobs that do not expire.
     pub(crate) ttl_ms: Option<u64>,
 }
 
@@ -62,7 +62,7 @@ pub struct VolumeExpiry {
     pub volume: VolumeId,
     /// The time to live of its blobs.
     pub ttl_ms: u64,
-    /// Fids of it are assigned before this time.
+    /// The volume's fids are assigned before this time.
     pub assigned_until: Timestamp,
     /// No blob in it expires later.
     pub expires: Timestamp,
@@ -96,7 +96,7 @@ impl Registry {
     }
 }
 
-/// Refuses a time to live if there are too many others.
+/// Refuses a time to live if too many different ones are in use.
 pub(crate) fn check_ttl(view: &Overlay<'_>, ttl_ms: u64, now: Timestamp) -> Result<(), Failure> {
     let ttls = Row::read_all(view, EXPIRIES)?.into_iter().filter_map(|row| match row {
         Row::Expiry(expiry) if now < expiry.assigned_until => Some(expiry.ttl_ms),
@@ -122,7 +122,7 @@ pub(crate) fn drop_expired(
     for id in volumes {
         let is_over = matches!(Row::read(view, &expiry_key(id))?, Some(Row::Expiry(expiry)) if expiry.is_over(at));
         let Ok(volume) = read_volume(view, id) else { continue };
-        // A copy that is being made ends first.
+        // A copy in progress must finish first.
         if is_over && volume.state == VolumeState::Sealed && Row::read(view, &copy_key(id))?.is_none() {
             drop_volume(view, volume)?;
         }
@@ -131,7 +131,7 @@ pub(crate) fn drop_expired(
 }
 
 impl Inner {
-    /// Drops the volumes that have expired. For the leader of the control group.
+    /// Drops the volumes that have expired. Runs on the leader of the control group.
     pub(crate) async fn drop_expired(&self, registry: &Registry) -> Result<(), ControlError> {
         if registry.expiries.is_empty() || registry.repair.paused || !self.space.is_level_in_force() {
             return Ok(());
@@ -167,7 +167,7 @@ impl Control {
         }
     }
 
-    /// The expiry of a volume of this datacenter; `None` if its blobs stay, and for a dropped one.
+    /// The expiry of a volume of this datacenter; `None` if its blobs do not expire, and for a dropped volume.
     pub fn volume_expiry(&self, volume: VolumeId) -> Option<VolumeExpiry> {
         self.inner.registry().expiries.get(&volume).copied()
     }
@@ -264,7 +264,7 @@ mod tests {
         let refused = Response::Refused(Refusal::TooManyTtls);
         assert_eq!(group.create(TTL_MS / 2, at(1000)), refused);
         assert!(matches!(group.create(TTL_MS, at(1001)), Response::Volume(_)), "a known one");
-        // Those that are not assigned any more make room.
+        // Volumes whose fids are no longer assigned do not count towards the limit.
         assert!(matches!(group.create(TTL_MS / 2, at(TTL_MS)), Response::Volume(_)));
         assert_eq!(group.create(TTL_MS_MAX + 1, at(TTL_MS * 1000)), refused);
     }

@@ -1,11 +1,13 @@
-//! What the control group's state becomes when a datacenter goes on from the only node that is left of it
-//! (`explicit-restart`). Pure: it changes the rows of a group that does not run.
+//! Rewrites the control group's state when a datacenter restarts from its only surviving node (`explicit-restart`).
+//! Pure: it changes the rows of a group that is not running.
 //!
-//! The lost nodes are given up, and the one that is left gets every raft group. The last commands of the group may be
-//! lost with them, so ids, and the version of the cluster map, jump above everything that these can have used.
+//! The lost nodes are given up, and the surviving node gets every raft group. The group's last commands may have been
+//! lost with those nodes. So the ids and the version of the cluster map jump above any value that the lost commands can
+//! have used.
 //!
-//! Invariants: nothing is issued twice (ids-issued-once); every file of an own volume on the node has a record, and so
-//! has every volume of which another datacenter has a mirror: that datacenter would wait for it for ever.
+//! Invariants: nothing is issued twice (ids-issued-once); every file on the node that belongs to a volume of this
+//! datacenter has a record; every volume that another datacenter mirrors has a record, because that datacenter would
+//! otherwise wait for it for ever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -26,7 +28,7 @@ use crate::{Command, ControlError, ControlMachine, Response, VolumeRecord, Volum
 /// Versions of the cluster map that other datacenters can't have received from the lost nodes.
 pub const MAP_VERSIONS_SKIPPED: u64 = 1 << 20;
 
-/// The node that is left, and what is known of its datacenter.
+/// The surviving node, and what is known of its datacenter.
 pub struct GroupRestart<'a> {
     pub datacenter: DatacenterId,
     /// All member datacenters.
@@ -34,18 +36,18 @@ pub struct GroupRestart<'a> {
     pub node: NodeId,
     /// The files of volumes on its disk.
     pub files: &'a [VolumeStatus],
-    /// What the other datacenters have of its volumes.
+    /// The mirrors of its volumes in the other datacenters.
     pub kept: &'a BTreeMap<VolumeId, KeptVolume>,
-    /// The last one of the datacenter's logs, as far as anybody remembers.
+    /// The latest incarnation of the datacenter's logs that any node remembers.
     pub incarnation: Incarnation,
 }
 
-/// What follows from a restart.
+/// The result of a restart.
 #[derive(Debug)]
 pub struct RestartedControl {
-    /// The logs of the datacenter go on under this one.
+    /// The logs of the datacenter continue under this incarnation.
     pub incarnation: Incarnation,
-    /// Volumes without a replica in the datacenter, with those that only the mirrors elsewhere name.
+    /// Volumes without a replica in the datacenter, including those known only from mirrors in other datacenters.
     pub lost_volumes: Vec<VolumeRecord>,
 }
 
@@ -107,8 +109,8 @@ impl GroupRestart<'_> {
         }
     }
 
-    /// Gives a record to files of volumes that were registered, opened or ended in commands that are lost. They are
-    /// sealed, as all that the node could append to.
+    /// Creates records for the files of volumes that were registered, opened or sealed by lost commands. These volumes
+    /// are sealed, like all volumes that the node could append to.
     fn register_files(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
         let own = self.files.iter().filter(|file| !file.mirror);
         for file in own.filter(|file| file.header.volume.datacenter() == self.datacenter) {
@@ -148,8 +150,8 @@ impl GroupRestart<'_> {
         Ok(())
     }
 
-    /// Gives a record to volumes that were created while this node was away. They end where their longest mirror does,
-    /// and this node fetches them from there.
+    /// Creates records for volumes that were created while this node was away. Each is sealed at the length of its
+    /// longest mirror, and this node fetches it from there.
     fn register_kept(&self, view: &mut Overlay<'_>) -> Result<BTreeSet<VolumeId>, ControlError> {
         let mut registered = BTreeSet::new();
         for kept in self.kept.values().filter(|kept| kept.volume.datacenter() == self.datacenter) {
@@ -162,7 +164,8 @@ impl GroupRestart<'_> {
         Ok(registered)
     }
 
-    /// Lost nodes in the places of the other replicas that a code asks for: repair gives these to new nodes.
+    /// Lost nodes as placeholders for the other replicas that a code requires. Repair moves these replicas to new
+    /// nodes.
     fn secondaries(&self, view: &Overlay<'_>, code: ReplicaCode) -> Result<Vec<NodeId>, ControlError> {
         let copies = usize::from(code.other_racks()) + usize::from(code.same_rack());
         let others = self.map(view)?.nodes.into_iter().map(|node| node.id).filter(|node| *node != self.node);
@@ -268,7 +271,7 @@ mod tests {
         assert_eq!(restart(&mut kv).incarnation, Incarnation(6), "it may be repeated");
     }
 
-    /// Other datacenters would wait for it for ever.
+    /// Without a record, other datacenters would wait for the volume for ever.
     #[test]
     fn volumes_that_only_mirrors_name_end_where_these_do() {
         let mut kv = datacenter();

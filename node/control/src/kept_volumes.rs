@@ -1,5 +1,5 @@
-//! What other datacenters have of the volumes of this one, and how such a volume is registered again when its record is
-//! lost: sealed at the end of its longest mirror (`one-adopter`). Pure.
+//! The mirrors that other datacenters hold of this one's volumes. When the record of such a volume is lost, the volume
+//! is registered again, sealed at the end of its longest mirror (`one-adopter`). Pure.
 //!
 //! Invariants: no byte that a mirror has is left out; the epoch is above all that the mirrors know, so that no lost
 //! primary could append (seal-keeps-acknowledged).
@@ -26,7 +26,7 @@ pub struct KeptVolume {
 }
 
 impl KeptVolume {
-    /// Adds what another datacenter has of the same volume. Of two generations the later one counts.
+    /// Merges another datacenter's mirror of the same volume. If the generations differ, the later one counts.
     fn add(&mut self, other: &KeptVolume) {
         if other.generation > self.generation {
             *self = other.clone();
@@ -46,7 +46,8 @@ impl KeptVolume {
     ) -> VolumeRecord {
         let (code, own) = (self.code, self.volume.datacenter());
         let mut mirrors: BTreeSet<DatacenterId> = self.holders.intersection(members).copied().collect();
-        // A datacenter that shall have one may not have begun it. With fewer members than that there is none to add.
+        // A datacenter that should have a mirror may not have created it yet. If there are fewer members than the code
+        // requires, no mirror is added.
         let due = Policy::new(code, 0).select_mirrors(members, own, self.volume.counter()).unwrap_or_default();
         let missing = usize::from(code.other_datacenters()).saturating_sub(mirrors.len());
         let added: Vec<DatacenterId> = due.into_iter().filter(|due| !mirrors.contains(due)).take(missing).collect();

@@ -1,7 +1,7 @@
 //! The needle keys that this node may issue: one leased range in use and one in reserve.
 //!
-//! Pure: it receives leases, and returns when to request one. Invariants: a key is issued at most once; a range lives
-//! in memory only, so that after a restart none of it is issued again (ids-issued-once).
+//! Pure: it receives leases, and reports when to request the next one. Invariants: a key is issued at most once; a
+//! range lives in memory only, so that after a restart none of it is issued again (ids-issued-once).
 
 use std::ops::Range;
 
@@ -24,8 +24,8 @@ impl KeyLeases {
         Some(NeedleKey(key))
     }
 
-    /// The first of `count` keys in a row, or `None` when neither range has so many. What the range in use has left is
-    /// then passed over.
+    /// The first of `count` consecutive keys, or `None` when neither range has that many. If the range in use has too
+    /// few keys left, they are skipped.
     pub(crate) fn take(&mut self, count: u64) -> Option<NeedleKey> {
         let has_room = |range: &Range<u64>| range.end - range.start >= count;
         if !has_room(&self.current) {
@@ -41,7 +41,7 @@ impl KeyLeases {
         self.reserve.is_none()
     }
 
-    /// Takes a leased range. One too many is dropped: its keys are never issued.
+    /// Adds a leased range. A surplus range is dropped, and its keys are never issued.
     pub(crate) fn add(&mut self, first: NeedleKey, count: u64) {
         let range = first.0..first.0.saturating_add(count);
         if self.current.is_empty() {

@@ -18,13 +18,13 @@ impl Liveness {
         Self { live: Arc::new(is_live), free_bytes: Arc::new(|_| None), feature_levels: Arc::new(|_| None) }
     }
 
-    /// Adds what the nodes say is free on their disks, in bytes.
+    /// Adds the free disk space that the nodes report, in bytes.
     #[must_use]
     pub fn with_free_bytes(self, free_bytes: impl Fn(NodeId) -> Option<u64> + Send + Sync + 'static) -> Self {
         Self { free_bytes: Arc::new(free_bytes), ..self }
     }
 
-    /// Adds what the live nodes say that they understand.
+    /// Adds the feature levels that the live nodes report.
     #[must_use]
     pub fn with_feature_levels(
         self,
@@ -33,7 +33,7 @@ impl Liveness {
         Self { feature_levels: Arc::new(feature_levels), ..self }
     }
 
-    /// What a live node understands; `None` before it has said so.
+    /// The feature level of a live node; `None` until the node has reported it.
     pub fn feature_level(&self, node: NodeId) -> Option<FeatureLevel> {
         (self.feature_levels)(node)
     }
@@ -42,14 +42,14 @@ impl Liveness {
         (self.live)(node)
     }
 
-    /// What is free on a node's disks; `None` before it has said so.
+    /// The free space on a node's disks; `None` until the node has reported it.
     pub fn free_bytes(&self, node: NodeId) -> Option<u64> {
         (self.free_bytes)(node)
     }
 }
 
 impl Default for Liveness {
-    /// Every node is taken to be live.
+    /// Every node is assumed to be live.
     fn default() -> Self {
         Self::new(|_| true)
     }

@@ -1,7 +1,8 @@
-//! What this node does for repair: it ends and fills the replicas that the registry gives it, makes the copies that
-//! were committed for it, and deletes the files that were dropped here.
+//! This node's part of repair. The node seals and fills the replicas that the registry assigns to it, makes the copies
+//! that were committed for it, and deletes the files that were dropped here.
 //!
-//! It decides nothing: each act follows from a committed row, may be repeated, and goes on after a restart.
+//! This module makes no decisions. Each action follows from a committed row, may be repeated, and continues after a
+//! restart.
 //!
 //! Invariants: at most `COPIES_AT_ONCE_MAX` copies to this node run at a time; a file is deleted only for a row that
 //! says so (`rows-delete-files`), and never while it is being copied.
@@ -38,7 +39,7 @@ struct LocalRepair {
     failed: BTreeMap<VolumeId, (Instant, Duration)>,
 }
 
-/// Works until `stop` is set or the last handle is gone. Looks at the registry whenever `wake` says so.
+/// Runs until `stop` is set or the last handle is dropped. Checks the registry whenever `wake` is notified.
 pub(crate) async fn run(inner: Weak<Inner>, replicas: Replicas, wake: Arc<Notify>, mut stop: watch::Receiver<bool>) {
     let mut repair = LocalRepair::default();
     loop {
@@ -93,7 +94,7 @@ impl LocalRepair {
 
     fn end(&mut self, ended: Result<Ended, tokio::task::JoinError>) {
         let Ok((volume, outcome)) = ended else {
-            self.running.retain(|_, copy| !copy.is_finished()); // it was given up, or has panicked
+            self.running.retain(|_, copy| !copy.is_finished()); // it was cancelled, or has panicked
             return;
         };
         self.running.remove(&volume);
@@ -120,7 +121,7 @@ impl LocalRepair {
         let mut deleted = Vec::new();
         for volume in dropped.map(|file| file.volume).take(MIRRORS_IN_COMMAND_MAX) {
             match self.running.get(&volume) {
-                Some(copy) => copy.abort(), // and in the next round there is none
+                Some(copy) => copy.abort(), // the file is deleted in the next round
                 None => {
                     replicas.volumes().remove(volume).await?;
                     tracing::info!(%volume, "deleted the file of a volume that was dropped here");
@@ -135,14 +136,14 @@ impl LocalRepair {
     }
 }
 
-/// Brings the replica here to what the registry says. With `holders` it is a committed copy of theirs, which takes its
-/// place then.
+/// Brings the local replica to the state in the registry. With `holders`, the replica is a committed copy from those
+/// nodes, and joins the volume's replicas once it is complete.
 async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, holders: Option<Vec<NodeId>>) -> Ended {
     let copied = async {
         replicas.copy_here(volume).await.map_err(replica_error)?;
         if let Some(holders) = holders {
             proposing.propose(Command::FinishCopy { volume, to: proposing.node }).await?;
-            // A node that did not know of this replica yet sent its deletes to the others alone.
+            // A node that did not know of this replica yet sent its deletes only to the other replicas.
             replicas.take_deletes(volume, &holders).await;
         }
         Ok(())

@@ -1,8 +1,9 @@
 //! The state machine of the control group: what each command changes, over the view that raft commits.
 //!
-//! What it does not do: choose (placement is the proposer's, and is checked here), stamp, or touch files. Invariants:
-//! deterministic; a refused command writes nothing; counters, epochs and watermarks only move forward; a volume goes
-//! `Creating → Open → Sealing → Sealed → Dropped`, or from `Creating` to `Sealing` or `Sealed`, and never back.
+//! What it does not do: choose placements (the proposer chooses, and this module checks), stamp, or touch files.
+//! Invariants: deterministic; a refused command writes nothing; counters, epochs and watermarks only move forward; a
+//! volume goes `Creating → Open → Sealing → Sealed → Dropped`, or from `Creating` to `Sealing` or `Sealed`, and never
+//! back.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,7 @@ pub struct ControlMachine {
 const EPOCH_FIRST: Epoch = Epoch(1);
 const GENERATION_FIRST: FileGeneration = FileGeneration(1);
 
-/// Why a command did not go through: it is refused, or the rows are damaged.
+/// Why a command failed: it was refused, or the rows are damaged.
 pub(crate) enum Failure {
     Refused(Refusal),
     Row(RowError),
@@ -103,8 +104,7 @@ impl ControlMachine {
                     if known.session == session && known.boot_counter == boot_counter {
                         return Ok(Response::NodeRegistered { boot_counter: state.boot_counter });
                     }
-                    // rollback-detected: a counter that stands still or goes back means a disk that was copied or
-                    // restored.
+                    // rollback-detected: a counter that is unchanged or lower means a disk that was copied or restored.
                     if boot_counter <= known.boot_counter {
                         return Err(Refusal::BootCounterWentBack { registered: known.boot_counter }.into());
                     }
@@ -282,7 +282,7 @@ impl ControlMachine {
         }
         for volume in volumes {
             if Row::read(view, &mirror_key(volume))?.is_some() {
-                continue; // who was first keeps it
+                continue; // the first assignment stays
             }
             put(view, Row::Mirror(MirrorRecord { volume, node }));
             // closed-before-watermark: from now on the node counts for the source, from zero.
@@ -315,7 +315,8 @@ impl ControlMachine {
         let Command::CreateVolume { code, primary, secondaries, mirrors, created } = command else {
             unreachable!("matched by the caller")
         };
-        // closed-before-watermark: what was said of "all volumes that hold anything at or below T" must stay true.
+        // closed-before-watermark: an earlier statement about "all volumes that hold anything at or below T" must stay
+        // true.
         if created <= state.registry_closed {
             return Err(Refusal::Restamp { above: state.registry_closed }.into());
         }
@@ -392,7 +393,7 @@ pub(crate) fn put(view: &mut Overlay<'_>, row: Row) {
     view.put(row.key(), row.encode());
 }
 
-/// Notifies those that follow the registry that it has changed.
+/// Notifies the watchers of the registry that it has changed.
 pub(crate) fn put_state(view: &mut Overlay<'_>, mut state: ControlState) {
     state.registry_version += 1;
     put(view, Row::State(state));

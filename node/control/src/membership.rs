@@ -1,10 +1,10 @@
 //! Changes of the cluster map: those that an operator requests, and those that the leader of the control group makes.
 //!
 //! The leader commits the first map from the configuration, the members of the raft groups as they are planned, and the
-//! end of nodes that nothing needs any more. What a change does to the map is `cluster_map`'s.
+//! removal of nodes that are no longer needed. `cluster_map` defines the effect of each change on the map.
 //!
 //! Invariants: nothing of the map is written before all nodes understand it; voters are planned only from nodes that
-//! have joined and stay.
+//! have joined and are not leaving.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl Control {
         registry.maps.values().filter(|map| map.version > known(map.datacenter)).cloned().collect()
     }
 
-    /// What the map says of a node of this datacenter; `None` without a map.
+    /// The state in the map of a node of this datacenter; `None` without a map.
     pub fn node_state(&self, node: NodeId) -> Option<NodeState> {
         self.inner.registry().state_of(self.inner.config.datacenter, node)
     }
@@ -55,7 +55,7 @@ impl Control {
         let registry = self.inner.registry();
         let known = registry.maps.get(&map.datacenter).map_or(0, |known| known.version);
         if registry.feature_level < MAP_LEVEL || known >= map.version || !self.is_member(map.datacenter) {
-            return Ok(()); // it is sent again
+            return Ok(()); // the map will be sent again
         }
         self.inner.commit_repair(Command::LearnMap(map)).await
     }
@@ -99,7 +99,7 @@ impl Control {
         Ok(())
     }
 
-    /// Lets a node leave, once its data has moved, or stay.
+    /// Marks a node as leaving, or cancels that. The node leaves once its data has moved.
     ///
     /// # Errors
     /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
@@ -149,14 +149,14 @@ impl Inner {
 /// What the leader of the control group has to do for the raft groups.
 #[derive(Debug)]
 pub struct GroupWork {
-    /// Of the cluster map that `next` was planned on.
+    /// The version of the cluster map that `next` was planned on.
     pub version: u64,
     pub current: GroupPlan,
     /// `None`: nothing is to change.
     pub next: Option<GroupPlan>,
     /// The present plan names a node that is gone, so that the groups may never reach it.
     pub names_lost: bool,
-    /// Nothing needs some node that leaves, or that is lost, once the groups have their planned members.
+    /// Some leaving or lost node can be removed once the groups have their planned members.
     pub has_done: bool,
 }
 
@@ -164,15 +164,15 @@ fn standing(state: NodeState) -> GroupStanding {
     match state {
         NodeState::Removed => GroupStanding::Lost,
         NodeState::Member => GroupStanding::Member,
-        // It follows the control group and the catalog without a vote, which it needs to register.
+        // A joining node follows the control group and the catalog as a learner. It needs this to register.
         NodeState::Joining => GroupStanding::Joining,
         NodeState::Leaving => GroupStanding::Leaving,
     }
 }
 
 impl Control {
-    /// What is to be done for the raft groups; `None` unless this node leads the control group. For the map of version
-    /// `settled` it is known that the groups need no change.
+    /// The pending work for the raft groups; `None` unless this node leads the control group. `settled` is a version of
+    /// the map for which the groups are known to need no change.
     pub fn group_work(&self, settled: u64) -> Option<GroupWork> {
         let registry = self.inner.registry();
         let map = registry.maps.get(&self.inner.config.datacenter).filter(|_| self.is_leader())?;
@@ -198,14 +198,14 @@ impl Control {
     /// Commits the next plan, unless the map has changed since.
     ///
     /// # Errors
-    /// As any command; it is planned again.
+    /// As any command. The change is then planned again.
     pub async fn set_groups(&self, version: u64, plan: GroupPlan) -> Result<(), ControlError> {
         tracing::info!(voters = ?plan.control, "the raft groups get other members");
         self.inner.commit_repair(Command::SetGroups { version, groups: plan.into() }).await
     }
 
-    /// Removes the nodes that leave and that nothing needs any more. To be called when the raft groups have the members
-    /// that were planned.
+    /// Removes the leaving nodes that are no longer needed. To be called when the raft groups have the members that
+    /// were planned.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -220,7 +220,7 @@ impl Control {
     }
 }
 
-/// Whether nothing needs a node any more that leaves, or that is lost and still registered.
+/// Whether a node is no longer needed. Applies to nodes that are leaving, or that are lost and still registered.
 fn is_done(registry: &Registry, map: &DatacenterMap, node: &MapNode) -> bool {
     let is_ending = match node.state {
         NodeState::Leaving => true,

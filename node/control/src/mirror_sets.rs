@@ -1,12 +1,12 @@
-//! The datacenters that mirror each volume of this one, after the cluster has changed: a datacenter that leaves or is
-//! lost is replaced by others, and a volume whose code could not be met gets the missing mirrors when there are enough
+//! Updates which datacenters mirror each volume of this one after the cluster has changed. A datacenter that leaves or
+//! is lost is replaced by others. A volume whose code could not be met gets the missing mirrors when there are enough
 //! datacenters again.
 //!
-//! It does not fetch anything: the datacenters see in the list of volumes what they have to mirror.
+//! This module fetches nothing. The datacenters see in the list of volumes what they have to mirror.
 //!
-//! Invariants: a mirror in a present member is never taken away; a datacenter that leaves has as many
-//! mirrors of each of its volumes as there were copies, and at least two, as far as there are datacenters; a new mirror
-//! counts from zero for W_data (closed-before-watermark).
+//! Invariants: a mirror in a present member is never taken away; a datacenter that leaves has as many mirrors of each
+//! of its volumes as there were copies, and at least two, if there are enough datacenters; a new mirror counts from
+//! zero for W_data (closed-before-watermark).
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ use crate::{ControlError, VolumeRecord, VolumeState};
 const MIRRORS_LEFT_MIN: usize = 2;
 
 impl KnownDatacenters {
-    /// A code as new volumes can meet it: while a datacenter of the cluster is gone there may be fewer mirrors. A code
-    /// that names more datacenters than there ever were stays as it is, and is refused.
+    /// The code that new volumes can actually meet. While a datacenter of the cluster is gone, it may have fewer
+    /// mirrors. A code that names more datacenters than there ever were stays as it is, and is refused.
     pub(crate) fn possible(&self, code: ReplicaCode) -> ReplicaCode {
         let others = u8::try_from(self.members.len().saturating_sub(1)).unwrap_or(u8::MAX);
         match code.other_datacenters() {
@@ -35,13 +35,13 @@ impl KnownDatacenters {
         }
     }
 
-    /// The datacenters that shall mirror a volume of `own`, if that are others than now.
+    /// The datacenters that should mirror a volume of `own`, if they differ from the current ones.
     fn mirrors_for(&self, own: DatacenterId, record: &VolumeRecord) -> Option<Vec<DatacenterId>> {
         let others: Vec<DatacenterId> = self.members.iter().copied().filter(|member| *member != own).collect();
         let mut mirrors: BTreeSet<DatacenterId> =
             record.mirrors.iter().copied().filter(|mirror| others.contains(mirror)).collect();
         let copied_to = usize::from(record.code.other_datacenters());
-        // The copy in the leaving datacenter is replaced too, and a mirror alone is on one disk.
+        // The copy in the leaving datacenter is replaced too, and a single mirror is on only one disk.
         let wanted = if self.is_leaving { (copied_to + 1).max(MIRRORS_LEFT_MIN) } else { copied_to };
         let first = record.id.get() as usize % others.len().max(1);
         for other in others.iter().cycle().skip(first).take(others.len()) {
@@ -56,8 +56,8 @@ impl KnownDatacenters {
 }
 
 impl Control {
-    /// Gives the volumes of this datacenter the mirrors that they shall have by now. To be called by the leader of the
-    /// control group, from time to time. Returns how many volumes were changed.
+    /// Assigns to the volumes of this datacenter the mirrors that they should have now. The leader of the control group
+    /// calls this periodically. Returns how many volumes were changed.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -77,7 +77,7 @@ impl Control {
     }
 }
 
-/// Part of the state machine, with all refusals before the first write.
+/// Part of the state machine. All refusals happen before the first write.
 pub(crate) fn set_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,

@@ -4,10 +4,10 @@
 //! bytes from their source.
 //!
 //! Invariants (closed-before-watermark):
-//! - A mirror of a volume that still grows counts from zero where it is moved to: what its new holder reports of the
-//!   source counts only from the report on that knows of the move; until then W_data is stalled.
-//! - A sealed volume that some node here has had whole no longer bounds W_data, also while another node fetches it
-//!   again (`old-mirror-counts`).
+//! - A mirror of a volume that still grows counts from zero on its new node. That node's reports on the source count
+//!   only once they reflect the move. Until then W_data is stalled.
+//! - A sealed volume that some node here has mirrored completely no longer bounds W_data, even while another node
+//!   fetches it again (`old-mirror-counts`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,9 +25,9 @@ use crate::repair::REPAIR_LEVEL;
 use crate::repair_rows::{ReplacedFile, SealedMirror, read_replaced, replace_file};
 use crate::{Control, ControlError, Liveness};
 
-/// Moves those of `volumes` whose mirror `from` holds; part of the state machine, with all refusals behind it. A node
-/// that then has no mirror left of a source's growing volumes no longer bounds the watermark of that source; so the
-/// command is of use without volumes too.
+/// Moves those of `volumes` whose mirror `from` holds. Part of the state machine; all refusals are checked before this
+/// is called. A node that is left with no mirror of a source's growing volumes no longer bounds the watermark of that
+/// source. So the command is useful even without volumes.
 pub(crate) fn move_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -91,7 +91,7 @@ impl Control {
     }
 }
 
-/// What a node reports of a source counts anew, from the report on that knows of this.
+/// Resets a node's progress on a source. Only reports that reflect this reset count from now on.
 fn count_from_zero(view: &mut Overlay<'_>, source: DatacenterId, node: NodeId) -> Result<(), Failure> {
     let (moves, parked, held) = match Row::read(view, &progress_key(source, node))? {
         Some(Row::Progress(known)) => (known.moves, known.parked, known.held),

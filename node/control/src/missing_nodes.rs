@@ -1,8 +1,8 @@
-//! Since when gossip misses nodes, as this node sees it.
+//! Tracks how long each node has been missing from gossip, as seen by this node.
 //!
-//! What it is for: to distinguish a node that died from one that has not started yet. Gossip waits by itself, so a node
-//! that was there and is missed is gone at once; but a node that has just started knows no other, and must not take the
-//! others for dead. Pure.
+//! What it is for: to distinguish a node that died from one that has not started yet. Gossip has its own timeout, so a
+//! node that was seen and is now missing counts as gone at once. But a node that has just started has seen no other
+//! node yet, and must not consider the others dead. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::Liveness;
 
-/// A node that gossip has not found since this one started counts as missed after this.
+/// A node that gossip has not found since this one started counts as missing after this time.
 const UNSEEN_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -43,19 +43,20 @@ impl MissingNodes {
         self.lasts(node, if self.found.contains(&node) { Duration::ZERO } else { UNSEEN_MAX }, now)
     }
 
-    /// Notes whether any node is missing. Returns whether none has been for at least so long.
+    /// Notes whether any node is missing. Returns whether no node has been missing for at least `least`.
     pub(crate) fn is_complete_for(&mut self, least: Duration, is_complete: bool, now: Instant) -> bool {
         self.complete_since = if is_complete { self.complete_since.or(Some(now)) } else { None };
         self.complete_since.is_some_and(|since| now.duration_since(since) >= least)
     }
 
-    /// Notes whether a node that was added has not started. Returns whether that is so, and not for too long.
+    /// Notes whether a node that was added has not started. Returns true if such a node exists and the wait has lasted
+    /// less than `most`.
     pub(crate) fn waits_for_less(&mut self, most: Duration, is_joining: bool, now: Instant) -> bool {
         self.joining_since = if is_joining { self.joining_since.or(Some(now)) } else { None };
         self.joining_since.is_some_and(|since| now.duration_since(since) < most)
     }
 
-    /// Whether a node has been silent for at least so long.
+    /// Whether a node has been silent for at least `least`.
     pub(crate) fn lasts(&self, node: NodeId, least: Duration, now: Instant) -> bool {
         self.since.get(&node).is_some_and(|since| now.duration_since(*since) >= least)
     }

@@ -3,8 +3,8 @@
 //! What it is for: the tree that `topology` selects from, and whether all nodes of a volume can be written to. What it
 //! does not do: decide by itself which nodes are lost; it only keeps new bytes away from nodes that do not respond.
 //!
-//! Invariants: a node that gossip misses, that drains, or that lately failed an append or whose disk is nearly
-//! full gets no new volume; this node always counts as live.
+//! Invariants: a node gets no new volume if it is missing from gossip, is draining, recently failed an append, or has a
+//! nearly full disk; this node always counts as live.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,14 +24,16 @@ use crate::{Liveness, VolumeRecord, VolumeState};
 
 /// How long a node that failed an append or a creation is avoided. After that time gossip has noticed a failure.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
-/// What a node must have free to be given a replica, in bytes: the rest of a volume's life is other volumes' room too.
+/// The free space that a node needs to get a replica, in bytes. The space that a volume needs later is shared with
+/// other volumes.
 pub const PLACEMENT_FREE_BYTES_MIN: u64 = DISK_RESERVE_BYTES + (64 << 20);
 /// Differences of free space below this are noise: nodes on one disk, reports of different moments.
 const FREE_BYTES_STEP: u64 = 256 << 20;
-/// A node without any replica has so many points; each one that it holds takes one. Less than one step of free space.
+/// The placement score of a node without replicas. Each replica subtracts one. The score weighs less than one step of
+/// free space.
 const REPLICAS_COUNTED_MAX: u64 = 1 << 20;
 
-/// This node among the others.
+/// This node's view of the datacenter for placement.
 pub(crate) struct PlacementView {
     pub(crate) datacenter: (DatacenterId, DatacenterName),
     pub(crate) node: NodeId,
@@ -68,14 +70,14 @@ impl PlacementView {
         VolumeClass { code: self.datacenters.read().possible(class.code), ..class }
     }
 
-    /// A node that did not make a file.
+    /// Marks a node that failed to create a file as suspect.
     pub(crate) fn suspect(&self, node: NodeId) {
         if node != self.node {
             self.suspects.lock().insert(node, Instant::now());
         }
     }
 
-    /// Whether new bytes may go there now.
+    /// Whether new bytes may be written to the node now.
     pub(crate) fn is_usable(&self, node: NodeId) -> bool {
         if node == self.node {
             return true;
@@ -85,9 +87,9 @@ impl PlacementView {
         !suspects.contains_key(&node) && !self.replicas.is_suspect(node) && self.liveness.is_live(node)
     }
 
-    /// Whether a replica may be given to a node, by what it says is free there; one that has not said so is believed to
-    /// have room. Of this node's disk more is known than what it said last: else volumes would be made here that fail
-    /// at once.
+    /// Whether a node has room for a replica, by the free space that it reports. A node that has not reported is
+    /// assumed to have room. For this node the current state of the disk is checked too, because volumes that fail at
+    /// once would otherwise be created here.
     pub(crate) fn has_room(&self, node: NodeId) -> bool {
         if node == self.node && self.is_full_here() {
             return false;
@@ -101,12 +103,13 @@ impl PlacementView {
         full.map(|node| format!("; the disk of {} is nearly full", node.info.name)).collect()
     }
 
-    /// Whether this node's disk takes no more needles.
+    /// Whether this node's disk accepts no more needles.
     pub(crate) fn is_full_here(&self) -> bool {
         !self.replicas.volumes().has_room()
     }
 
-    /// Whether an append to the volume can be acknowledged, as far as is known. Costs nothing where it has one replica.
+    /// Whether an append to the volume can be acknowledged, as far as is known. The check is free for a volume with one
+    /// replica.
     pub(crate) fn can_append(&self, record: &VolumeRecord) -> bool {
         record.replicas().all(|node| self.is_usable(node))
     }
@@ -160,7 +163,7 @@ impl PlacementView {
         self.select_of(registry, code, is_usable).is_ok()
     }
 
-    /// Whether the members and the registered nodes, all taken to be there, can meet a code (code-fits-machines).
+    /// Whether the members and the registered nodes, all assumed to be live, can meet a code (code-fits-machines).
     ///
     /// # Errors
     /// What is missing.
@@ -175,14 +178,14 @@ impl PlacementView {
         policy.select_local(&tree, self.datacenter.0, None).map(drop)
     }
 
-    /// Whether the code can be met once every node that does not drain is back.
+    /// Whether the code can be met once every node that is not draining is back.
     pub(crate) fn could_meet(&self, registry: &Registry, code: ReplicaCode) -> bool {
         let tree = self.tree(registry, |_| true);
         tree.and_then(|tree| Policy::new(code, 0).select_local(&tree, self.datacenter.0, None)).is_ok()
     }
 
-    /// This datacenter as placement sees it: what is free on a node is shared by the volumes that grow there, so that
-    /// volumes which are open beside each other lie on different nodes; of equals the one with fewer replicas counts as
+    /// This datacenter as placement sees it. A node's free space is divided among the volumes that grow there, so that
+    /// volumes that are open at the same time land on different nodes. On a tie, the node with fewer replicas counts as
     /// emptier.
     fn tree(&self, registry: &Registry, is_usable: impl Fn(NodeId) -> bool) -> Result<Tree, PlacementError> {
         let (mut held, mut growing) = (BTreeMap::<NodeId, u64>::new(), BTreeMap::<NodeId, u64>::new());
@@ -198,7 +201,7 @@ impl PlacementView {
         tree.add_datacenter(self.datacenter.0, self.datacenter.1.clone());
         for node in &registry.nodes {
             let count = |of: &BTreeMap<NodeId, u64>| of.get(&node.id).copied().unwrap_or(0);
-            // A node that has not reported it yet is assumed to have as much as others.
+            // A node that has not reported its free space yet is assumed to have as much as others.
             let free_steps = self.liveness.free_bytes(node.id).unwrap_or(free_max) / FREE_BYTES_STEP;
             let few = REPLICAS_COUNTED_MAX - count(&held).min(REPLICAS_COUNTED_MAX);
             let free_bytes = free_steps / (1 + count(&growing)) * (REPLICAS_COUNTED_MAX + 1) + few;

@@ -1,9 +1,9 @@
 //! Proposes commands to the control group from this node.
 //!
-//! What it is for: finding the leader, errors as `ControlError`, and the stamps that some commands carry.
-//! Invariants: every call ends within the configured wait; a command of unknown outcome is repeated only because
-//! each is safe to repeat (see `command`); after the reply it is in this node's own view; a refused stamp is taken anew
-//! above what refused it (closed-before-watermark).
+//! What it is for: finding the leader, converting errors to `ControlError`, and issuing the stamps that some commands
+//! carry. Invariants: every call ends within the configured wait; a command of unknown outcome is repeated only because
+//! each is safe to repeat (see `command`); after the reply the command is visible in this node's own view; a refused
+//! stamp is replaced by one above the closed timestamp that caused the refusal (closed-before-watermark).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use crate::registry::RegistryCache;
 use crate::{Command, ControlError, Refusal, Response, VolumeRecord};
 
-/// Attempts to find a stamp above the registry's closed timestamp. Each refusal raises the clock above it, so that a
-/// second one needs a close in between.
+/// Attempts to find a stamp above the registry's closed timestamp. Each refusal raises the clock above that timestamp,
+/// so a second refusal requires another close in between.
 const STAMP_ATTEMPTS_MAX: usize = 8;
 
 /// How long one attempt at the leader may take, so that an unreachable one does not use up the whole time.
@@ -41,8 +41,8 @@ pub(crate) struct Proposing {
 }
 
 impl Proposing {
-    /// Sends a command to the leader, and repeats it during elections until the time is over. A refusal is an `Ok`,
-    /// which the caller interprets.
+    /// Sends a command to the leader, and repeats it during elections until the deadline. A refusal is an `Ok`, which
+    /// the caller interprets.
     pub(crate) async fn propose(&self, command: Command) -> Result<Response, ControlError> {
         let (bytes, until) = (command.encode(), Instant::now() + self.wait);
         let mut is_unknown = false;
@@ -143,13 +143,13 @@ impl Proposing {
         }
     }
 
-    /// Whether a leader takes commands, as far as this node knows.
+    /// Whether a leader accepts commands, as far as this node knows.
     pub(crate) fn is_led(&self) -> bool {
         let Leadership { leader, serving, .. } = *self.leadership.borrow();
         serving || leader.is_some_and(|leader| leader != self.node)
     }
 
-    /// Waits until the group is led, by this node or another one.
+    /// Waits until the group has a leader, either this node or another one.
     pub(crate) async fn led(&self, wait: Duration) -> Result<(), ControlError> {
         let (mut leadership, node) = (self.leadership.clone(), self.node);
         let is_led = |now: &Leadership| now.serving || now.leader.is_some_and(|leader| leader != node);
@@ -171,8 +171,8 @@ pub(crate) fn unexpected_response(response: Response) -> ControlError {
     }
 }
 
-/// Takes the commands of nodes that do not lead the group. The reply is the same as for a command of this node; a node
-/// that no longer leads says so, and never forwards it.
+/// Accepts commands from nodes that do not lead the group. The reply is the same as for a command of this node; a node
+/// that no longer leads reports that, and never forwards the command.
 pub(crate) struct CommandsOfOthers {
     pub(crate) group: Group,
     pub(crate) wait: Duration,

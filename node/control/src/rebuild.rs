@@ -1,11 +1,11 @@
 //! What the control group records when a datacenter is founded again after all of its disks were lost: which ids it
 //! must not issue, and the volumes of which other datacenters have mirrors.
 //!
-//! Nothing here remembers what was issued before. So needle keys begin where no earlier incarnation can have come, and
-//! no volume is created before all other datacenters have named theirs.
+//! No local state records what was issued before. So needle keys begin above any that an earlier incarnation can have
+//! reached, and no volume is created until all other datacenters have listed their mirrors.
 //!
-//! Invariants: nothing is issued twice (ids-issued-once); the stage only moves forward; a volume that is taken over
-//! ends where its longest mirror does (`one-adopter`).
+//! Invariants: nothing is issued twice (ids-issued-once); the stage only moves forward; an adopted volume is sealed at
+//! the length of its longest mirror (`one-adopter`).
 
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_types::{DatacenterId, Incarnation, NodeId, Timestamp, VolumeId};
@@ -19,28 +19,28 @@ use crate::records::{ControlState, REBUILD_KEY, Row, node_key, volume_key};
 use crate::renewal::{KEYS_SKIPPED, VOLUMES_SKIPPED};
 use crate::{Control, ControlError, VolumeRecord, VolumeState};
 
-/// How far a datacenter is that was founded again.
+/// The progress of a datacenter that was founded again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RebuildStage {
-    /// The volumes of which others have mirrors are not registered yet, and none is created.
+    /// The volumes of which others have mirrors are not registered yet, and no volume is created.
     Volumes,
     /// Rows and bytes are copied from other datacenters.
     Copying,
-    /// Everything that the others had is back.
+    /// All data that the other datacenters had is restored.
     Complete,
 }
 
-/// Says that all disks of this datacenter were lost, and what has become of it.
+/// Records that all disks of this datacenter were lost, and the progress of the rebuild.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildRecord {
-    /// The first one of its logs since then.
+    /// The first incarnation of the datacenter's logs since the loss.
     pub incarnation: Incarnation,
     /// When it was founded again, by the clock of the node that did so.
     pub began: Timestamp,
     pub stage: RebuildStage,
 }
 
-/// Why the ids of a datacenter skip a range at a start, with the incarnation that its logs go on under.
+/// Why the ids of a datacenter skip a range at a start, with the incarnation that its logs continue under.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewal {
     /// The disk of its only node went back in time.
@@ -64,7 +64,8 @@ impl Renewal {
     }
 }
 
-/// Once an incarnation. Every node of the datacenter sends it; if they name different ones, the greatest counts.
+/// Takes effect once per incarnation. Every node of the datacenter sends the command. If the nodes name different
+/// incarnations, the greatest counts.
 pub(crate) fn found_again(
     view: &mut Overlay<'_>,
     mut state: ControlState,
@@ -73,7 +74,7 @@ pub(crate) fn found_again(
     if incarnation <= state.renewed {
         return Ok(Response::Renewed);
     }
-    // Each earlier incarnation had skipped that much once, and issued less than that.
+    // Each earlier incarnation skipped this range once, and issued less than the size of the range.
     let skipped = incarnation.0.checked_add(1).ok_or(Refusal::IdsExhausted)?;
     let volume = VOLUMES_SKIPPED.checked_mul(skipped).filter(|next| *next <= VolumeId::COUNTER_MAX);
     let key = KEYS_SKIPPED.checked_mul(u64::from(skipped));
@@ -89,7 +90,7 @@ pub(crate) fn found_again(
     Ok(Response::Renewed)
 }
 
-/// Registers volumes that were known before the disks were lost. One that is registered stays as it is.
+/// Registers volumes that were known before the disks were lost. A volume that is already registered is not changed.
 pub(crate) fn adopt(
     view: &mut Overlay<'_>,
     mut state: ControlState,
@@ -112,7 +113,7 @@ pub(crate) fn adopt(
         }
     }
     for record in volumes {
-        // Later ones may have been created that have no mirror yet.
+        // Later volumes may have been created that have no mirror yet.
         let next = record.id.counter().saturating_add(1 + VOLUMES_SKIPPED).min(VolumeId::COUNTER_MAX);
         state.next_volume = state.next_volume.max(next);
         if Row::read(view, &volume_key(record.id))?.is_none() {
@@ -144,7 +145,7 @@ pub(crate) fn awaits_volumes(view: &Overlay<'_>) -> Result<bool, Failure> {
     Ok(matches!(row, Some(Row::Rebuild(RebuildRecord { stage: RebuildStage::Volumes, .. }))))
 }
 
-/// What the control rows in `view` say of a loss of all disks, also before the control group runs.
+/// The record of a loss of all disks in the control rows of `view`. Works before the control group runs.
 ///
 /// # Errors
 /// `Damaged` when the row can't be read.
@@ -162,8 +163,8 @@ impl Control {
         self.inner.registry().rebuild
     }
 
-    /// Registers the volumes of which other datacenters have mirrors, shared out over the nodes. These fetch the bytes
-    /// from there. To be called with everything that all other datacenters have, before `advance_rebuild`.
+    /// Registers the volumes of which other datacenters have mirrors, distributed over the nodes. The nodes fetch the
+    /// bytes from the mirrors. Call this with the mirrors of all other datacenters, before `advance_rebuild`.
     ///
     /// # Errors
     /// `Placement` when too few nodes run for a code; and as any command: the call is safe to retry after any error.
@@ -180,7 +181,7 @@ impl Control {
         Ok(())
     }
 
-    /// The rebuild has come as far as `to`; a lower stage changes nothing.
+    /// Advances the rebuild to stage `to`; a lower stage changes nothing.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.

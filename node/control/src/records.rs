@@ -20,8 +20,9 @@
 //! u                     the last loss of all disks, and how far they are rebuilt
 //! ```
 //!
-//! These are plain values; what changes them is in `machine`. Invariants: each row is one record of kind `ControlState`
-//! that says which row it is, so that one read from the wrong key is refused; ids sort in their keys as they count.
+//! These are plain values; the code that changes them is in `machine`. Invariants: each row is one record of kind
+//! `ControlState` that identifies its row, so that a record read from the wrong key is refused; keys sort in the
+//! numeric order of their ids.
 
 use std::collections::BTreeMap;
 
@@ -60,9 +61,10 @@ pub struct NodeRecord {
     pub info: NodeInfo,
     /// The greatest boot counter that it registered with (rollback-detected).
     pub boot_counter: u64,
-    /// Names the registration, so that a retry of unknown outcome is not taken for a counter that stood still.
+    /// Identifies the registration, so that a retry after an unknown outcome is not mistaken for an unchanged boot
+    /// counter.
     pub session: RequestId,
-    /// Takes no further volume.
+    /// The node gets no new volumes.
     pub draining: bool,
 }
 
@@ -73,15 +75,15 @@ pub struct PeerRecord {
     pub node: NodeId,
     /// How often it has started on its disk.
     pub boot_counter: u64,
-    /// Names that start: another one under the same counter is one of a disk that went back.
+    /// Identifies that start. A different session with the same counter means that the disk went back in time.
     pub session: RequestId,
-    /// Of its datacenter's log.
+    /// The incarnation of its datacenter's log.
     pub incarnation: Incarnation,
 }
 
 impl PeerRecord {
-    /// Whether `said`, which comes later, shows a disk that went back (rollback-detected). A new incarnation of the
-    /// log is how a datacenter says that it knows.
+    /// Whether `said`, which comes later, shows a disk that went back (rollback-detected). A datacenter signals with a
+    /// new incarnation of its log that it knows of the rollback.
     pub fn went_back(&self, said: &PeerRecord) -> bool {
         let is_twin = said.boot_counter == self.boot_counter && said.session != self.session;
         let is_earlier = said.boot_counter < self.boot_counter;
@@ -89,13 +91,13 @@ impl PeerRecord {
     }
 }
 
-/// The life of a volume. It takes appends only while it is `Open`.
+/// The lifecycle state of a volume. A volume accepts appends only while it is `Open`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum VolumeState {
-    /// Registered; its files are being made. A missing file may be created, and only in this state.
+    /// Registered; its files are being created. A missing file may be created, and only in this state.
     Creating,
     Open,
-    /// The epoch is raised; no replica has yet given a length (seal-keeps-acknowledged).
+    /// The epoch is raised; no replica has reported a length yet (seal-keeps-acknowledged).
     Sealing,
     Sealed,
     /// Nothing in it was live any more, and its files are deleted. Its id stays known.
@@ -117,7 +119,7 @@ pub struct VolumeRecord {
     pub mirrors: Vec<DatacenterId>,
     /// Set once sealed.
     pub sealed_length: Option<u64>,
-    /// Every needle in it is stamped above this, and this is above every registry close before it
+    /// Every needle in the volume is stamped above this timestamp, which is above every earlier registry close
     /// (closed-before-watermark).
     pub created: Timestamp,
 }
@@ -134,13 +136,14 @@ impl VolumeRecord {
     }
 }
 
-/// What this datacenter has of another, as committed: only forward (closed-before-watermark, status-from-destination).
+/// The committed watermarks of this datacenter for one source. They only move forward (closed-before-watermark,
+/// status-from-destination).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatermarkReport {
     pub source: DatacenterId,
     /// Everything stamped at or below it at the source is visible here.
     pub meta: Timestamp,
-    /// And every byte whose code gives this datacenter a copy is durable here.
+    /// In addition to `meta`, every byte whose code gives this datacenter a copy is durable here.
     pub data: Timestamp,
     /// By this datacenter's clock.
     pub reported_at: Timestamp,
@@ -150,13 +153,13 @@ pub struct WatermarkReport {
     pub held: Option<String>,
 }
 
-/// What one node has of one source, as it reports it to the group.
+/// One node's progress on one source, as it reports it to the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     pub source: DatacenterId,
     /// How far each partition that this node leads has applied the source's log.
     pub applied: Vec<(PartitionId, Timestamp)>,
-    /// How far the mirrors that this node was given are complete; bounded by the list of volumes that it knows.
+    /// How far the mirrors assigned to this node are complete; bounded by the list of volumes that it knows.
     pub data: Timestamp,
     /// By this datacenter's clock.
     pub reported_at: Timestamp,
@@ -176,11 +179,11 @@ pub(crate) struct NodeProgress {
     pub(crate) data: Timestamp,
     pub(crate) parked: u64,
     pub(crate) held: Option<String>,
-    /// How often mirrors were moved to it: a report that knows of fewer moves is older than the last one.
+    /// How often mirrors were moved to the node. A report with a lower count predates the last move.
     pub(crate) moves: u64,
 }
 
-/// How far the partitions have applied a source's log; one that is missing counts as zero (closed-before-watermark).
+/// How far the partitions have applied a source's log; a missing partition counts as zero (closed-before-watermark).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applied {
     pub(crate) source: DatacenterId,
@@ -213,7 +216,7 @@ pub struct ControlState {
 }
 
 impl Default for ControlState {
-    /// Of a datacenter that has registered nothing. Volume 0 and key 0 are never issued.
+    /// The state of a datacenter that has registered nothing. Volume 0 and key 0 are never issued.
     fn default() -> Self {
         Self {
             next_volume: 1,
@@ -294,7 +297,7 @@ pub(crate) fn applied_key(source: DatacenterId) -> Vec<u8> {
     vec![b'a', source.get()]
 }
 
-/// Before the keys of all nodes' progress with a source.
+/// The key prefix of all nodes' progress rows for a source.
 pub(crate) fn progress_prefix(source: DatacenterId) -> [u8; 2] {
     [PROGRESS, source.get()]
 }
@@ -326,7 +329,7 @@ pub(crate) fn replaced_file_key(node: NodeId, volume: VolumeId) -> Vec<u8> {
 /// The range of the keys of one node's replaced files.
 pub(crate) fn replaced_files_of(node: NodeId) -> (Vec<u8>, Vec<u8>) {
     let first = [&[REPLACED_FILES], node.0.to_be_bytes().as_slice()].concat();
-    let end = [&first, [0xff; 5].as_slice()].concat(); // behind every volume id
+    let end = [&first, [0xff; 5].as_slice()].concat(); // after every volume id
     (first, end)
 }
 
@@ -343,7 +346,7 @@ pub(crate) fn peer_key(datacenter: DatacenterId, node: NodeId) -> Vec<u8> {
 }
 
 impl Row {
-    /// Where the row stands.
+    /// The key of the row.
     pub(crate) fn key(&self) -> Vec<u8> {
         match self {
             Row::State(_) => STATE_KEY.to_vec(),
@@ -371,14 +374,14 @@ impl Row {
         encode_record(RecordKind::ControlState, ROW_VERSION, self)
     }
 
-    /// Opens the row that was read at `key`, and checks that it belongs there.
+    /// Decodes the row that was read at `key`, and checks that it belongs there.
     pub(crate) fn decode(key: &[u8], bytes: &[u8]) -> Result<Self, RowError> {
         let shown = || key.escape_ascii().to_string();
         let row = Self::decode_any(bytes).map_err(|source| RowError::Record { key: shown(), source })?;
         if row.key() == key { Ok(row) } else { Err(RowError::Misplaced { key: shown() }) }
     }
 
-    /// Opens a row that was not read at a key.
+    /// Decodes a row that was not read at a key.
     pub(crate) fn decode_any(bytes: &[u8]) -> Result<Self, RecordError> {
         decode_record(RecordKind::ControlState, ROW_VERSION, bytes)
     }

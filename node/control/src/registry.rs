@@ -1,9 +1,9 @@
-//! The control group's rows as one value of one moment, and the cache of it on this node.
+//! The control group's rows as one consistent snapshot, and the cache of that snapshot on this node.
 //!
 //! What it is for: serving the many readers (gateways, replication, status) without a scan for each. What it does not
-//! do: wait for a leader; it is what this node has applied.
+//! do: wait for a leader. The registry shows what this node has applied.
 //!
-//! Invariants: a value is never mixed from two moments; a caller sees its own commands.
+//! Invariants: a value never mixes two points in time; a caller sees its own commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,20 +36,20 @@ pub(crate) struct Registry {
     pub(crate) watermarks: Vec<WatermarkReport>,
     pub(crate) peers: Vec<PeerRecord>,
     pub(crate) mirrors: BTreeMap<VolumeId, NodeId>,
-    /// Those of them that no longer bound W_data, and whether their node has them whole.
+    /// The mirrors that no longer bound W_data, and whether each is complete on its node.
     pub(crate) sealed_mirrors: BTreeMap<VolumeId, bool>,
     /// What each node that holds mirrors of a source has reported about them.
     pub(crate) progress: BTreeMap<(DatacenterId, NodeId), NodeProgress>,
     /// Copies that are being made.
     pub(crate) copies: BTreeMap<VolumeId, CopyRecord>,
     pub(crate) replaced_files: Vec<ReplacedFile>,
-    /// Those that will never return.
+    /// The nodes that will never return.
     pub(crate) lost_nodes: BTreeSet<NodeId>,
     pub(crate) repair: RepairSettings,
-    /// Sealed volumes that are empty on these of their nodes.
+    /// Sealed volumes with the nodes on which they are empty.
     pub(crate) empty_volumes: BTreeMap<VolumeId, Vec<NodeId>>,
     pub(crate) maps: BTreeMap<DatacenterId, DatacenterMap>,
-    /// Of the volumes whose blobs expire.
+    /// The expiries of the volumes whose blobs expire.
     pub(crate) expiries: BTreeMap<VolumeId, VolumeExpiry>,
     pub(crate) rebuild: Option<RebuildRecord>,
 }
@@ -97,7 +97,7 @@ impl Registry {
         Ok(registry)
     }
 
-    /// Brings the registry to the state in `kv`. Of volumes and mirrors only the rows at `changed` are read. On an
+    /// Brings the registry to the state in `kv`. Volume and mirror rows are read only at the keys in `changed`. On an
     /// error nothing changes.
     fn update(&mut self, kv: &dyn KvRead, changed: BTreeSet<Vec<u8>>) -> Result<(), RowError> {
         let read = |key: Vec<u8>| Row::read(kv, &key).map(|row| (key, row));
@@ -186,7 +186,7 @@ impl Registry {
             && volume.replicas().all(|node| is_lost(&node) || short.contains(&node))
     }
 
-    /// What the cluster map says of a node; `None` without a map.
+    /// The state of a node in the cluster map; `None` without a map.
     pub(crate) fn state_of(&self, own: DatacenterId, node: NodeId) -> Option<NodeState> {
         Some(self.maps.get(&own)?.node(node)?.state)
     }
@@ -199,14 +199,14 @@ impl Registry {
             || self.volumes.iter().any(|volume| volume.is_on(node))
     }
 
-    /// The volumes that `node` orders the appends of.
+    /// The volumes whose primary is `node`.
     pub(crate) fn primaries_of(&self, node: NodeId) -> impl Iterator<Item = &VolumeRecord> {
         self.volumes.iter().filter(move |record| record.primary == node)
     }
 }
 
-/// The volumes and the registry's closed timestamp of one moment. Hold it only for a moment: it is copied if it changes
-/// meanwhile.
+/// A consistent snapshot of the volumes and the registry's closed timestamp. Hold it only briefly, because the registry
+/// is copied if it changes meanwhile.
 #[derive(Debug, Clone)]
 pub struct VolumeRegistry(pub(crate) Arc<Registry>);
 
@@ -216,13 +216,13 @@ impl VolumeRegistry {
         &self.0.volumes
     }
 
-    /// The list names every volume that holds anything stamped at or below it.
+    /// The list of volumes includes every volume that holds anything stamped at or below this timestamp.
     pub fn closed(&self) -> Timestamp {
         self.0.state.registry_closed
     }
 }
 
-/// What a cached value was read at: the applied index, and how many own commands had a reply.
+/// The point at which a cached value was read: the applied index, and how many commands of this node had a reply.
 type Moment = (u64, u64);
 
 pub(crate) struct RegistryCache {
@@ -244,19 +244,19 @@ impl RegistryCache {
         Ok(Self { group, changes, applied, responded, cached })
     }
 
-    /// Call when a command of this node has its reply: the next `get` shows it.
+    /// Call when a command of this node has its reply, so that the next `get` shows its effect.
     pub(crate) fn invalidate(&self) {
         self.responded.fetch_add(1, Ordering::AcqRel);
     }
 
     pub(crate) fn get(&self) -> Arc<Registry> {
-        // The moment is read before the view: the value may be newer than it says, never older.
+        // The `Moment` is read before the view, so the value may be newer than its `Moment`, but never older.
         let moment = (*self.applied.borrow(), self.responded.load(Ordering::Acquire));
         let mut cached = self.cached.lock();
         if cached.0 != moment {
             match refresh(&mut cached.1, &self.changes, &self.group.view()) {
                 Ok(()) => cached.0 = moment,
-                // The group's next apply stops on the same damage; until then the last good value stands.
+                // The group's next apply stops on the same damage; until then the last good value is used.
                 Err(error) => tracing::error!(%error, "the control group's rows can't be read"),
             }
         }

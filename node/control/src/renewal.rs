@@ -1,9 +1,8 @@
-//! What control does when the disks of this datacenter went back in time, and what it remembers of others' boots
-//! (rollback-detected).
+//! Handles a rollback of this datacenter's disks, and looks up the remembered boots of other nodes (rollback-detected).
 //!
-//! A registry that went back would issue volume ids and needle keys a second time, and its volumes would take appends
-//! at offsets that mirrors elsewhere hold with other bytes. So every volume that could take appends is given up, and
-//! both counters jump above anything that the forgotten time can have issued.
+//! A registry that went back would issue volume ids and needle keys a second time, and its volumes would accept appends
+//! at offsets that mirrors elsewhere hold with other bytes. So every volume that could accept appends is given up, and
+//! both counters jump above anything that can have been issued in the lost period.
 //!
 //! Invariants: an incarnation renews once, however often it is requested; nothing here goes back (ids-issued-once).
 
@@ -17,7 +16,7 @@ use crate::{ControlError, VolumeState};
 
 /// More volumes than can have been created in the lost time: 2 PiB of them.
 pub(crate) const VOLUMES_SKIPPED: u32 = 1 << 16;
-/// Needle keys that it can't have leased: a thousand million a day for eight hundred years.
+/// More needle keys than can have been leased in the lost time: a thousand million a day for eight hundred years.
 pub(crate) const KEYS_SKIPPED: u64 = 1 << 48;
 
 /// Why a renewal was not done.

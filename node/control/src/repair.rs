@@ -1,10 +1,10 @@
 //! One round of the reconciler: the leader of the control group observes, lets `plan_repair` plan, and commits the
 //! steps.
 //!
-//! Each node carries out its own steps (`local_repair`). A new leader goes on from the rows that it finds.
+//! Each node carries out its own steps (`local_repair`). A new leader continues from the rows that it finds.
 //!
-//! Invariants: only a leader that a quorum confirms plans; a step is committed before it is carried out; a step that is
-//! not committed is planned again from what is true then.
+//! Invariants: only a leader confirmed by a quorum plans repairs; a step is committed before it is carried out; a step
+//! that is not committed is planned again from the then current state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,25 +26,26 @@ use crate::repair_rows::CopyRecord;
 use crate::shell::Inner;
 use crate::{ControlError, VolumeRecord, VolumeState};
 
-/// Copies in one datacenter, and to one node, at the same time.
+/// The limits on concurrent copies in one datacenter and to one node.
 const BUDGET: RepairBudget = RepairBudget { copies_max: 16, copies_per_node_max: 4 };
 
 /// From this level on all nodes understand the commands and rows of repair.
 pub(crate) const REPAIR_LEVEL: FeatureLevel = FeatureLevel(1);
 
-/// How long all nodes must have been there before data moves only to even them out: one that was away gets back first
-/// what others did for it.
+/// How long all nodes must have been live before data is moved only for balance. A node that was away first gets back
+/// the work that other nodes took over.
 const BALANCE_AFTER: Duration = Duration::from_secs(30);
 
-/// How long copies that can wait do so for a node that was added and does not run yet.
+/// How long non-urgent copies wait for a node that was added and is not running yet.
 const JOINING_WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// When a node that gossip misses has its work done by others.
+/// How long a node may be missing from gossip before other nodes take over its work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MissingLimits {
-    /// Its duties for new bytes: mirrors of volumes that grow, and the open volumes with a replica on it.
+    /// The delay before its duties for new bytes move: mirrors of volumes that grow, and the open volumes with a
+    /// replica on it.
     pub silent_after: Duration,
-    /// Its files.
+    /// The delay before its files are copied to other nodes.
     pub repair_after: Duration,
 }
 
@@ -63,7 +64,8 @@ impl Inner {
         let is_understood = registry.feature_level >= REPAIR_LEVEL;
         let mut sealed = Vec::new();
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
-        // A silent node without mirrors of growing volumes no longer bounds W_data: that takes a command as well.
+        // A silent node without mirrors of growing volumes no longer bounds W_data. That change needs a command as
+        // well.
         for (source, node) in registry.progress.keys() {
             let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Silent);
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);
@@ -106,7 +108,7 @@ impl Inner {
         self.drop_expired(&registry).await
     }
 
-    /// At least one command, also without volumes.
+    /// Commits at least one command, even without volumes.
     async fn commit_each(
         &self,
         volumes: Vec<VolumeId>,
@@ -119,7 +121,7 @@ impl Inner {
         Ok(())
     }
 
-    /// A plan that the rows have overtaken is made anew in the next round.
+    /// A plan that has become stale is recomputed in the next round.
     pub(crate) async fn commit_repair(&self, command: Command) -> Result<(), ControlError> {
         match self.proposing.propose(command).await? {
             Response::RepairCommitted | Response::MirrorsAssigned => Ok(()),
@@ -149,7 +151,7 @@ impl Inner {
             }
         };
         let nodes = registry.nodes.iter().map(|node| {
-            // One that has not said so yet is believed to have room.
+            // A node that has not reported its free space yet is assumed to have room.
             let free_bytes = self.config.liveness.free_bytes(node.id).unwrap_or(u64::MAX);
             let seen = RepairNode {
                 rack: node.info.rack.clone(),

@@ -1,5 +1,6 @@
-//! Rounds of repair for the simulation, which has neither gossip nor a raft group: what the rows say to the planner,
-//! and the commands that commit its steps. The shipped rounds are in `repair`, and use the same functions.
+//! Rounds of repair for the simulation, which has neither gossip nor a raft group. This module derives the planner's
+//! input from the rows, and the commands that commit its steps. The production rounds are in `repair`, and use the same
+//! functions.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::registry::Registry;
 use crate::repair::{begin_copy, repair_mirrors, repair_volume};
 use crate::{Command, ControlError, CopyRecord, VolumeRecord};
 
-/// The rows of one moment.
+/// A snapshot of the rows.
 #[derive(Debug, Clone)]
 pub struct RepairRound(Registry);
 
@@ -23,7 +24,7 @@ impl RepairRound {
         Ok(Self(registry))
     }
 
-    /// What the planner is given, with nodes in this state.
+    /// The planner's input, with the nodes in the given states.
     pub fn state(&self, nodes: BTreeMap<NodeId, RepairNode>) -> RepairState {
         let mut state = RepairState::default();
         state.nodes.extend(nodes);
@@ -35,7 +36,7 @@ impl RepairRound {
         state
     }
 
-    /// The command that commits a step; `None` for a seal, which takes several.
+    /// The command that commits a step; `None` for a seal, which needs several commands.
     pub fn command(&self, step: RepairStep, began: Timestamp) -> Option<Command> {
         match step {
             RepairStep::Seal { .. } => None,
@@ -58,7 +59,7 @@ impl RepairRound {
         self.0.copies.values()
     }
 
-    /// Mirrors with the nodes that hold them, and whether those have them whole.
+    /// Mirrors with the nodes that hold them, and whether each mirror is complete there.
     pub fn mirrors(&self) -> impl Iterator<Item = (VolumeId, NodeId, bool)> {
         let is_whole = |volume| self.0.sealed_mirrors.get(volume) == Some(&true);
         self.0.mirrors.iter().map(move |(volume, node)| (*volume, *node, is_whole(volume)))

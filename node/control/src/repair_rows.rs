@@ -2,8 +2,8 @@
 //! Pure: part of the state machine.
 //!
 //! Invariants:
-//! - A copy is a row before it begins, and names the replicas that it was planned on; it takes the place of another
-//!   replica only while these are the same (`steps-name-their-plan`).
+//! - A copy is committed as a row before it begins, and names the replicas that it was planned on. It replaces another
+//!   replica only while those replicas are unchanged (`steps-name-their-plan`).
 //! - A replica leaves the map first, and its file is deleted only by a committed row (`rows-delete-files`).
 //! - A node that was given up never registers again.
 
@@ -25,37 +25,37 @@ pub struct CopyRecord {
     pub epoch: Epoch,
     /// The replicas that it was planned on, the primary first.
     pub replicas: Vec<NodeId>,
-    /// The one whose place the copy takes.
+    /// The replica that the copy replaces.
     pub replaces: NodeId,
     pub to: NodeId,
-    /// Leads the replicas afterwards.
+    /// The primary after the copy.
     pub primary: NodeId,
     /// By the clock of the leader that planned it.
     pub began: Timestamp,
 }
 
-/// A file on a node that another node's has replaced, or will once that is complete.
+/// A file on a node that was replaced by a file on another node, or will be once that file is complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedFile {
     pub node: NodeId,
     pub volume: VolumeId,
-    /// It had all of the volume.
+    /// The file contained the whole volume.
     pub whole: bool,
     /// The node is to delete it.
     pub dropped: bool,
 }
 
-/// The mirror of another datacenter's volume that is sealed, and that some node of this datacenter has had whole. It no
-/// longer bounds W_data (`old-mirror-counts`).
+/// The mirror of another datacenter's volume that is sealed, and that was complete on some node of this datacenter. The
+/// mirror no longer bounds W_data (`old-mirror-counts`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedMirror {
     pub volume: VolumeId,
     pub node: NodeId,
-    /// Whether `node` has it whole, and not a node before it.
+    /// Whether the mirror is complete on `node` itself, rather than only on an earlier holder.
     pub whole: bool,
 }
 
-/// The operator's word on repair.
+/// The operator's settings for repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RepairSettings {
     /// No copy is begun.
@@ -84,7 +84,7 @@ pub(crate) fn begin_copy(
     if !is_current(plant, &copy, &volume) || target.draining || is_deleted || is_lost {
         return Err(Refusal::StalePlan.into());
     }
-    view.delete(replaced_file_key(copy.to, copy.volume)); // what it still has is taken over
+    view.delete(replaced_file_key(copy.to, copy.volume)); // the node's old file is reused
     put(view, Row::Copy(copy));
     Ok(committed(view, state))
 }
@@ -101,7 +101,7 @@ fn is_current(plant: impl meridian_types::Plant, copy: &CopyRecord, volume: &Vol
     is_as_planned && copy.replicas.contains(&copy.replaces) && !copy.replicas.contains(&copy.to) && after(&copy.primary)
 }
 
-/// The copy is complete: it takes its place, or goes if the replicas have changed meanwhile.
+/// Finishes a complete copy. The copy takes its planned place, or is discarded if the replicas have changed meanwhile.
 pub(crate) fn finish_copy(
     plant: impl meridian_types::Plant,
     view: &mut Overlay<'_>,
@@ -110,7 +110,7 @@ pub(crate) fn finish_copy(
 ) -> Result<Response, Failure> {
     let mut volume = read_volume(view, id)?;
     let Some(Row::Copy(copy)) = Row::read(view, &copy_key(id))?.filter(|row| is_to(row, to)) else {
-        return Ok(Response::RepairCommitted); // it has ended before
+        return Ok(Response::RepairCommitted); // the copy has already ended
     };
     view.delete(copy_key(id));
     if is_current(plant, &copy, &volume) {
@@ -142,7 +142,7 @@ pub(crate) fn cancel_copy(
     Ok(committed(view, state))
 }
 
-/// Notes a file that is of no use, or soon will be; that of a lost node is gone already.
+/// Records a file that is obsolete, or soon will be. A file on a lost node is already gone.
 pub(crate) fn replace_file(view: &mut Overlay<'_>, file: ReplacedFile) -> Result<(), Failure> {
     if Row::read(view, &lost_node_key(file.node))?.is_none() {
         put(view, Row::ReplacedFile(file));
@@ -193,7 +193,7 @@ pub(crate) fn files_dropped(
     })
 }
 
-/// The node has all of these mirrors, whose volumes are sealed.
+/// Records that these mirrors of sealed volumes are complete on the node.
 pub(crate) fn complete_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -228,7 +228,7 @@ fn mirror_holder(view: &Overlay<'_>, volume: VolumeId) -> Result<Option<NodeId>,
     })
 }
 
-/// The node will never return. What it held counts as missing, and it never registers again.
+/// The node will never return. Its data counts as missing, and it never registers again.
 pub(crate) fn lose_node(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -253,7 +253,7 @@ pub(crate) fn check_count(volumes: &[VolumeId]) -> Result<(), Failure> {
     if volumes.len() > MIRRORS_IN_COMMAND_MAX { Err(Refusal::TooManyMirrors.into()) } else { Ok(()) }
 }
 
-/// Wakes those that follow the registry.
+/// Wakes the watchers of the registry.
 pub(crate) fn committed(view: &mut Overlay<'_>, state: ControlState) -> Response {
     put_state(view, state);
     Response::RepairCommitted

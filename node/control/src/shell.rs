@@ -1,10 +1,10 @@
 //! `Control`: the control group of this node behind one handle.
 //!
 //! What it is for: starting the group in the order that rollback-detected needs, the public calls, and the background
-//! task that keeps volumes and keys ready. What a command changes is `machine`'s, which volumes are writable
-//! `writable`'s business.
+//! task that keeps volumes and keys ready. `machine` defines what a command changes, and `writable` decides which
+//! volumes are writable.
 //!
-//! Invariants: `start` returns only once this node is registered with a boot counter above all before it, and before
+//! Invariants: `start` returns only once this node is registered with a boot counter above all earlier ones, and before
 //! that nothing is created or issued; the background tasks end with `shutdown`, or with the last handle.
 
 use std::collections::BTreeMap;
@@ -43,11 +43,11 @@ use crate::{
 
 /// A good `wait_ms_max`: longer than an election.
 pub const WAIT_MS_MAX_DEFAULT: u64 = 10_000;
-/// Most needle keys that are given out in a row: a fraction of a lease, so that little is passed over.
+/// Most needle keys that are issued consecutively: a fraction of a lease, so that few keys are skipped.
 pub const KEYS_IN_ROW_MAX: u64 = KEYS_IN_LEASE_MAX / 16;
 /// How often volumes and keys are prepared without a request.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a quorum may take to say who leads; then the question is put again in the next round.
+/// How long a quorum may take to confirm the leader. After that the check is repeated next round.
 const LEAD_CHECK_WAIT: Duration = Duration::from_secs(1);
 /// The pause before a registration of unknown outcome is tried again.
 const REGISTER_PAUSE: Duration = Duration::from_millis(100);
@@ -57,14 +57,14 @@ const REGISTER_PAUSE: Duration = Duration::from_millis(100);
 pub struct RepairView {
     pub paused: bool,
     pub copies: Vec<CopyRecord>,
-    /// Files that are kept until what replaces them is complete, or that wait to be deleted.
+    /// Files that are kept until their replacement is complete, or that wait to be deleted.
     pub replaced_files: usize,
-    /// Mirrors of sealed volumes.
+    /// Complete mirrors of sealed volumes.
     pub mirrors_whole: usize,
     pub mirrors_fetched_again: usize,
 }
 
-/// What this node does to return the space of deleted data.
+/// This node's progress in freeing the space of deleted data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpaceView {
     /// Since the node started.
@@ -87,7 +87,7 @@ pub struct ControlConfig {
     pub boot_counter: u64,
     /// The cluster's P, without the catalog.
     pub partitions: u16,
-    /// What gossip says of the nodes.
+    /// The liveness of the nodes according to gossip.
     pub liveness: Liveness,
     /// The other member datacenters at the start, in any order; `Control::set_datacenters` changes them.
     pub mirrors_to: Vec<DatacenterId>,
@@ -96,7 +96,7 @@ pub struct ControlConfig {
     /// Set when this datacenter's disks went back in time or were lost (rollback-detected).
     pub renewal: Option<Renewal>,
     pub missing: MissingLimits,
-    /// What the configuration says of this datacenter: its cluster map while none is committed.
+    /// This datacenter's cluster map from the configuration, used while none is committed.
     pub first_map: Option<DatacenterMap>,
     /// The longest that `start` waits for a leader.
     pub join_wait_ms_max: u64,
@@ -126,14 +126,14 @@ pub(crate) struct Inner {
     registry_changed: watch::Sender<u64>,
     stop: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// Responds to what other nodes forward; the host knows it only as long as it is here.
+    /// Handles commands that other nodes forward. The host knows the handler only while this field keeps it alive.
     _commands: Arc<dyn ForwardHandler>,
 }
 
 impl Control {
     /// Starts the group, registers the node with its boot counter (rollback-detected), leases a key range and has the
     /// volumes of the default code ready. `replicas` are attached to the registry. A code that can't be met, or a full
-    /// disk, does not fail the start: `lease_volume` says so.
+    /// disk, does not fail the start: `lease_volume` reports it.
     ///
     /// # Errors
     /// `BootCounterWentBack` or `RegistryWentBack` when a disk went back in time; `Unavailable` without a leader in
@@ -206,7 +206,7 @@ impl Control {
         self.inner.host.has_members(GroupId::CONTROL, &GroupMembers::from(plan)).await
     }
 
-    /// Whether this datacenter's registered nodes and the other members can meet a code, all taken to be there
+    /// Whether this datacenter's registered nodes and the other members can meet a code, all assumed to be live
     /// (code-fits-machines).
     ///
     /// # Errors
@@ -218,13 +218,13 @@ impl Control {
     /// A writable open volume of that code on this node. No round trip in the normal case.
     ///
     /// # Errors
-    /// `Placement` says what is missing for the code; `Volume` that no file can be made.
+    /// `Placement` says what is missing for the code; `Volume` means that no file can be created.
     pub async fn lease_volume(&self, code: ReplicaCode) -> Result<VolumeId, ControlError> {
         if let Some(volume) = self.inner.writable.first(code) {
             return Ok(volume);
         }
         let volume = self.inner.writable.make_first(code).boxed().await?;
-        self.inner.wake.notify_one(); // the next ones are made ahead of need
+        self.inner.wake.notify_one(); // the next volumes are created ahead of need
         Ok(volume)
     }
 
@@ -237,8 +237,8 @@ impl Control {
         Ok(Fid { volume, key: self.inner.next_key().await?, cookie: entropy::cookie() })
     }
 
-    /// The first of `count` needle keys in a row, none of which was ever issued before: for callers that name several
-    /// needles of one volume at once. `count` is at most `KEYS_IN_ROW_MAX`.
+    /// The first of `count` consecutive needle keys, none of which was ever issued before: for callers that name
+    /// several needles of one volume at once. `count` is at most `KEYS_IN_ROW_MAX`.
     ///
     /// # Errors
     /// As `next_fid`.
@@ -247,14 +247,14 @@ impl Control {
         self.inner.next_keys(count).await
     }
 
-    /// An append to the volume failed or it is full: it is leased no more as of now, and sealed in the background.
-    /// A volume that is not in use here is left as it is.
+    /// Reports that an append to the volume failed or that it is full. It is no longer leased, and is sealed in the
+    /// background. A volume that is not in use here is left as it is.
     pub async fn report_failed(&self, volume: VolumeId) {
         self.inner.report_failed(volume);
     }
 
-    /// From now on a seal also queries `known` for the committed length of a volume (seal-keeps-acknowledged). The
-    /// first one counts.
+    /// From now on a seal also queries `known` for the committed length of a volume (seal-keeps-acknowledged). Only the
+    /// first call counts.
     pub fn attach_known_lengths(&self, known: Arc<dyn CommittedLengths>) {
         self.inner.writable.attach(known);
     }
@@ -265,14 +265,14 @@ impl Control {
         registry.volumes.iter().filter(|record| record.state != VolumeState::Dropped).cloned().collect()
     }
 
-    /// A volume of this datacenter, also a dropped one.
+    /// A volume of this datacenter, even a dropped one.
     pub fn volume(&self, volume: VolumeId) -> Option<VolumeRecord> {
         self.inner.proposing.cache.get().volume(volume).cloned()
     }
 
     /// Commits that no later volume is created at or below `t`; returns the closed timestamp, at least `t`
-    /// (closed-before-watermark). Without a round trip when it is closed that far. When to close is the replication
-    /// driver's business.
+    /// (closed-before-watermark). Needs no round trip if the registry is already closed that far. The replication
+    /// driver decides when to close.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -288,19 +288,19 @@ impl Control {
         }
     }
 
-    /// All volumes that hold, or will ever hold, anything stamped at or below it are in `volumes()` called after it;
-    /// use `registry` for both of one moment.
+    /// A later call of `volumes()` returns all volumes that hold, or will ever hold, anything stamped at or below this
+    /// timestamp. Use `registry` for a consistent snapshot of both.
     pub fn registry_closed(&self) -> Timestamp {
         self.inner.proposing.cache.get().state.registry_closed
     }
 
-    /// The volumes, dropped ones too, and the registry's closed timestamp of one moment: what peers receive
+    /// A snapshot of the volumes, including dropped ones, and of the registry's closed timestamp, as sent to peers
     /// (closed-before-watermark).
     pub fn registry(&self) -> VolumeRegistry {
         VolumeRegistry(self.inner.proposing.cache.get())
     }
 
-    /// Commits what this node has of all sources in one command; each figure only moves forward. Also closes the
+    /// Commits this node's progress on all sources in one command; each figure only moves forward. Also closes the
     /// registry.
     ///
     /// # Errors
@@ -309,7 +309,7 @@ impl Control {
         for held in reports.iter_mut().filter_map(|report| report.held.as_mut()) {
             held.truncate(held.floor_char_boundary(HELD_REASON_LENGTH_MAX));
         }
-        // The close rides along for the price of nothing; without a stamp the reports go alone.
+        // Adding the close costs nothing. Without a stamp, only the reports are sent.
         let close = self.inner.proposing.stamp().await.ok();
         let (node, partitions) = (self.inner.config.node, self.inner.config.partitions);
         match self.inner.proposing.propose(Command::Report { node, partitions, reports, close }).await? {
@@ -328,23 +328,23 @@ impl Control {
         self.inner.proposing.cache.get().mirrors.clone()
     }
 
-    /// How often mirrors of a source were moved to this node, for its next report: to be read before `mirrors`, from
-    /// which the report's watermark is then computed (closed-before-watermark).
+    /// How often mirrors of a source were moved to this node, for its next report. Read this before `mirrors`, from
+    /// which the report's watermark is computed (closed-before-watermark).
     pub fn mirror_moves(&self, source: DatacenterId) -> u64 {
         let registry = self.inner.proposing.cache.get();
         registry.progress.get(&(source, self.inner.config.node)).map_or(0, |progress| progress.moves)
     }
 
-    /// Of the nodes here that hold mirrors of a source the one that is furthest behind, by what each has committed: it
-    /// bounds W_data. None when no node holds any.
+    /// The node of this datacenter whose mirrors of a source lag most, by the committed reports. That node bounds
+    /// W_data. None when no node holds such a mirror.
     pub fn slowest_mirror_node(&self, source: DatacenterId) -> Option<NodeId> {
         let registry = self.inner.proposing.cache.get();
         let of_source = registry.progress.values().filter(|progress| progress.source == source);
         of_source.min_by_key(|progress| (progress.data, progress.node)).map(|progress| progress.node)
     }
 
-    /// Gives each of these mirrors that no node has to the live node with the fewest, and returns once that is visible
-    /// here. Who was given one before keeps it.
+    /// Assigns each unassigned one of these mirrors to the live node with the fewest mirrors, and returns once that is
+    /// visible here. Existing assignments stay.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -375,12 +375,12 @@ impl Control {
         self.inner.proposing.cache.get().sealed_mirrors.get(&volume) == Some(&true)
     }
 
-    /// Whether a node of this datacenter had the mirror of a sealed volume whole, and its present one fetches it again.
+    /// Whether the mirror of a sealed volume was complete in this datacenter, and its current holder fetches it again.
     pub fn is_fetched_again(&self, volume: VolumeId) -> bool {
         self.inner.proposing.cache.get().sealed_mirrors.get(&volume) == Some(&false)
     }
 
-    /// Commits that this node has these mirrors of sealed volumes whole.
+    /// Commits that these mirrors of sealed volumes are complete on this node.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -419,8 +419,8 @@ impl Control {
         Ok(())
     }
 
-    /// The newest versions that the nodes of all datacenters understand: volumes get gaps only if every mirror can read
-    /// them.
+    /// Sets the feature level that the nodes of all datacenters understand. Volumes get gaps only if every mirror can
+    /// read them.
     pub fn set_cluster_level(&self, level: FeatureLevel) {
         self.inner.space.set_cluster_level(level);
     }
@@ -430,7 +430,7 @@ impl Control {
         SpaceView { freed_bytes: space.freed_bytes(), has_no_holes: space.has_no_holes() }
     }
 
-    /// Begins no copy while it is paused, and returns no space. Duties for new bytes move all the same.
+    /// While repair is paused, no copy begins and no space is freed. Duties for new bytes still move.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -439,8 +439,7 @@ impl Control {
         self.inner.commit_repair(Command::SetRepair(RepairSettings { paused })).await
     }
 
-    /// The node will never return: the caller has seen that it does not run. What it held is repaired from other
-    /// copies.
+    /// Declares a node lost. The caller has checked that it is not running. Its data is repaired from other copies.
     ///
     /// # Errors
     /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
@@ -453,7 +452,7 @@ impl Control {
         }
     }
 
-    /// Whether a node takes further volumes and mirrors. What it holds is moved.
+    /// Sets whether a node is draining. A draining node gets no new volumes or mirrors, and its data is moved.
     ///
     /// # Errors
     /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
@@ -465,13 +464,13 @@ impl Control {
         }
     }
 
-    /// Gossip has found a node again, or misses one: what follows from that is done now.
+    /// Call when a node appears in gossip or goes missing. The resulting work is done at once.
     pub fn liveness_changed(&self) {
         self.inner.wake.notify_one();
     }
 
-    /// Volumes with a replica on a node that gossip misses or that is lost, with these nodes: they have
-    /// fewer copies than their code says.
+    /// Volumes with a replica on a node that is lost or missing from gossip, each with those nodes. These volumes have
+    /// fewer copies than their code requires.
     pub fn short_volumes(&self) -> Vec<(VolumeRecord, Vec<NodeId>)> {
         let registry = self.inner.proposing.cache.get();
         let is_missing = |node: &NodeId| !self.is_live(*node) || registry.lost_nodes.contains(node);
@@ -501,8 +500,8 @@ impl Control {
         self.inner.proposing.cache.get().watermarks.clone()
     }
 
-    /// Remembers a peer's boot; refuses one that went back in the same incarnation (rollback-detected). The same one
-    /// again is allowed: a peer says hello on every connection.
+    /// Remembers a peer's boot; refuses one that went back in the same incarnation (rollback-detected). Repeating the
+    /// same boot is allowed, because a peer sends a hello on every connection.
     ///
     /// # Errors
     /// `PeerWentBack`: the peer must not be served.
@@ -520,7 +519,7 @@ impl Control {
         }
     }
 
-    /// The peer datacenters as they last said of themselves.
+    /// The peer datacenters as they last described themselves.
     pub fn peers(&self) -> Vec<PeerRecord> {
         self.inner.proposing.cache.get().peers.clone()
     }
@@ -555,7 +554,7 @@ impl Control {
         self.inner.registry_changed.subscribe()
     }
 
-    /// Whether the group has a leader and a volume of the default code takes appends.
+    /// Whether the group has a leader and a volume of the default code accepts appends.
     pub fn ready(&self) -> bool {
         let first = self.inner.writable.first(self.inner.config.code);
         self.inner.proposing.is_led() && first.is_some_and(|volume| self.inner.writable.has_room(volume))
@@ -677,7 +676,7 @@ impl Inner {
         }
     }
 
-    /// Whether a quorum confirms it now: a leader that was frozen may not know yet that another node leads.
+    /// Whether a quorum confirms now that this node leads. A leader that was frozen may not know that it was replaced.
     async fn leads_still(&self) -> bool {
         matches!(tokio::time::timeout(LEAD_CHECK_WAIT, self.proposing.group.read_index()).await, Ok(Ok(_)))
     }
@@ -699,7 +698,7 @@ impl Inner {
         FeatureLevel::in_force(others.map(|node| self.config.liveness.feature_level(node)))
     }
 
-    /// Once every node is live and understands a newer level, it may be used.
+    /// Once every node is live and understands a newer feature level, enables that level.
     async fn raise_feature_level(&self) {
         let registry = self.proposing.cache.get();
         let to = self.understood_level(&registry, None);
@@ -713,7 +712,7 @@ impl Inner {
         }
     }
 
-    /// One round of the background work. What fails is tried again in the next.
+    /// One round of the background work. Failed work is retried in the next round.
     async fn maintain(&self) {
         self.writable.listen();
         if !self.proposing.is_led() {
@@ -732,8 +731,8 @@ impl Inner {
         if self.space.is_level_in_force() && !self.registry().repair.paused {
             self.writable.leave_garbage();
         }
-        // Beside each other: a seal may wait for seconds for a replica that says nothing, and so may the making of a
-        // file, while writers wait for the one and W_data for the other.
+        // Run concurrently. A seal may wait for seconds for a silent replica, and so may the creation of a file.
+        // Writers wait for the creation, and W_data waits for the seal.
         let (grown, ()) = futures::join!(self.writable.grow_all(), self.writable.seal_retired());
         if let Err(error) = grown {
             tracing::warn!(%error, "no further volume is ready");
@@ -747,7 +746,7 @@ impl Inner {
     }
 }
 
-/// Looks after volumes and keys until `stop` is set or the last handle is gone.
+/// Maintains volumes and keys until `stop` is set or the last handle is gone.
 async fn maintain(inner: Weak<Inner>, wake: Arc<Notify>, mut stop: watch::Receiver<bool>) {
     loop {
         let Some(strong) = inner.upgrade() else { return };

@@ -1,9 +1,9 @@
-//! Returns the space of deleted data on this node's disk.
+//! Frees the space of deleted data on this node's disk.
 //!
 //! A worker looks for sealed volumes and mirrors with deleted needles, and punches holes where these are
 //! (`meridian_volume::HolePunch`). It reports volumes in which nothing is live any more, which the control group then
-//! drops. An open volume with much garbage is sealed early, because only sealed ones return anything. It also moves the
-//! indexes of sealed volumes and mirrors to the disk.
+//! drops. An open volume with much garbage is sealed early, because only sealed volumes free space. The worker also
+//! moves the indexes of sealed volumes and mirrors to the disk.
 //!
 //! Invariants: the worker changes only files of this node, and needs no agreement with others to free a part of one; it
 //! pauses with repair; clients come first, see `pause_after`.
@@ -31,8 +31,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 const FREED_PER_SECOND_MAX: u64 = 512 << 20;
 /// Bytes of one step.
 const STEP_SIZE: u64 = 16 << 20;
-/// After a step the worker rests for this many times as long as the step took: a disk that is busy for clients is slow
-/// for the worker, and it then leaves four fifths of the time to them.
+/// After a step the worker sleeps for this many times as long as the step took. A disk that is busy with client I/O is
+/// slow for the worker, which then leaves four fifths of the time to clients.
 const REST_FACTOR: u32 = 4;
 
 /// A volume is searched again when this share of its file has been deleted since the last time ...
@@ -52,7 +52,7 @@ pub(crate) struct SpaceWork {
     freed_bytes: AtomicU64,
     /// The file system can't free a part of a file.
     has_no_holes: AtomicBool,
-    /// What the nodes of all datacenters understand.
+    /// The feature level that the nodes of all datacenters understand.
     cluster_level: AtomicU16,
 }
 
@@ -77,7 +77,7 @@ impl SpaceWork {
 /// Deleted bytes of each volume when it was last searched, and when that was.
 type Searched = BTreeMap<VolumeId, (u64, Instant)>;
 
-/// Works until `stop` is set or the last handle is gone.
+/// Runs until `stop` is set or the last handle is gone.
 pub(crate) async fn run(inner: Weak<Inner>, volumes: Arc<VolumeSet>, mut stop: watch::Receiver<bool>) {
     let mut searched = Searched::new();
     loop {
@@ -163,7 +163,7 @@ async fn free(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<()
     if volumes.wants_packing(volume) { pack(inner, volumes, volume).await } else { Ok(()) }
 }
 
-/// Copies the live needles together, where holes did not return enough.
+/// Compacts the live needles of a volume in which holes did not free enough space.
 async fn pack(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<(), VolumeError> {
     let occupied = || volumes.space(volume).unwrap_or_default().occupied_bytes;
     let before = occupied();
@@ -188,7 +188,7 @@ async fn punch(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<(
     }
 }
 
-/// The rest after a step that freed `size` bytes.
+/// The pause after a step that freed `size` bytes.
 fn pause_after(size: u64, took: Duration) -> Duration {
     let budget = Duration::from_secs_f64(size as f64 / FREED_PER_SECOND_MAX as f64);
     budget.saturating_sub(took).max(took * REST_FACTOR)
@@ -214,7 +214,7 @@ async fn report_empty(inner: &Inner, states: &[VolumeStatus]) -> Result<(), Cont
     inner.commit_repair(Command::ReportEmpty { node, volumes }).await
 }
 
-/// Whether an open volume holds so much garbage that it is ended early.
+/// Whether an open volume holds so much garbage that it is sealed early.
 pub(crate) fn is_worth_sealing(state: &VolumeStatus) -> bool {
     let deleted = state.space.deleted_bytes;
     deleted >= SEAL_DELETED_BYTES_MIN && deleted > state.committed / SEAL_SHARE

@@ -1,11 +1,11 @@
-//! From the reports of nodes to the watermarks of the datacenter. Pure: part of the state machine.
+//! Derives the watermarks of the datacenter from the reports of its nodes. Pure: part of the state machine.
 //!
-//! W_meta of a source is the least over all partitions and the catalog of what their leaders have applied; W_data the
-//! least of that and of what each node that holds mirrors of the source has complete.
+//! W_meta of a source is the minimum, over all partitions and the catalog, of what their leaders have applied. W_data
+//! is the minimum of W_meta and the progress of each node that holds mirrors of the source.
 //!
 //! Invariants: a partition or a node with mirrors that has not reported counts as zero; both figures only move forward
-//! (closed-before-watermark). A node's report is bounded by the list of volumes that it knows, and counts a volume that
-//! without a holder as zero, so that a mirror which another node was given meanwhile can't be passed over.
+//! (closed-before-watermark). A node's report is bounded by the list of volumes that it knows, and counts a volume
+//! without a holder as zero. So a mirror that was assigned to another node meanwhile can't be skipped.
 
 use meridian_index::kv::Overlay;
 use meridian_types::{NodeId, PartitionId, Timestamp};
@@ -38,7 +38,7 @@ pub(crate) fn take_report(
     // A node without mirrors bounds only its own report: it must not hold the others back when it is gone.
     let (data, moves) = match &known {
         None => (data, 0),
-        Some(known) if moves < known.moves => (known.data, known.moves), // it does not count what it was given since
+        Some(known) if moves < known.moves => (known.data, known.moves), // the report predates the last move
         Some(known) => (known.data.max(data), known.moves),
     };
     let own = NodeProgress { source, node, data, parked, held, moves };

@@ -4,13 +4,13 @@
 //! the sealing of full and failed ones. What it does not do: append; decide where copies go (`place` and `topology`
 //! do).
 //!
-//! The primary of a volume is this node wherever the code can be met around it; else the volume is one that another
-//! node leads, and appends go there. The leader of the control group also ends the volumes that the repair planner
+//! The primary of a volume is this node if the code can be met with this node as primary. Otherwise another node is the
+//! primary, and appends are sent there. The leader of the control group also seals the volumes that the repair planner
 //! names.
 //!
 //! Invariants: a volume is writable here only once its registration and its `OpenVolume` are committed and its files
-//! are there (closed-before-watermark); a file is created only for a volume that is still `Creating`, never in place of
-//! one that was lost; a retired volume never becomes writable again.
+//! exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, never in place of one
+//! that was lost; a retired volume never becomes writable again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -40,13 +40,13 @@ use crate::{Command, CommittedLengths, ControlError, VolumeRecord, VolumeState};
 /// Open volumes that are kept ready for each code in use: one to write, one to take over when it fills or fails.
 pub const VOLUMES_OPEN_TARGET: usize = 2;
 
-/// Tries to make the files of one volume, or to place it, before a writer gets an error.
+/// Attempts to create the files of one volume, or to place it, before a writer gets an error.
 const PLACE_ATTEMPTS_MAX: usize = 4;
-/// A request to a node that does not know a new volume yet is repeated after this pause, for so long.
+/// A request to a node that does not know a new volume yet is repeated after this pause, up to this time limit.
 const UNKNOWN_VOLUME_PAUSE: Duration = Duration::from_millis(20);
 const UNKNOWN_VOLUME_WAIT: Duration = Duration::from_secs(3);
-/// How long writes wait for a volume, from the first one that got none. When this node has just started, or another one
-/// has just failed, it may not know yet which nodes are live.
+/// How long writes wait for a volume, counted from the first write that got none. Just after its own start or another
+/// node's failure, this node may not know yet which nodes are live.
 const VOLUME_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The pause before a waiting write tries again.
 const VOLUME_WAIT_PAUSE: Duration = Duration::from_millis(50);
@@ -59,22 +59,23 @@ pub(crate) struct Writable {
     replicas: Replicas,
     files: Arc<VolumeSet>,
     leased: Mutex<OpenVolumes>,
-    /// Since when gossip misses nodes.
+    /// How long each node has been missing from gossip.
     pub(crate) missing: Mutex<MissingNodes>,
     known: OnceLock<Arc<dyn CommittedLengths>>,
-    /// One grower at a time, so that many waiting writers make one volume.
+    /// One grower at a time, so that many waiting writers create only one volume.
     growing: tokio::sync::Mutex<()>,
 }
 
-/// The volumes of this node that are not sealed yet. Each stands in at most one of the two.
+/// The volumes of this node that are not sealed yet. Each is in at most one of `open` and `retiring`.
 #[derive(Default)]
 struct OpenVolumes {
-    /// By class, the first one in use. A code stays once it had a volume, and so has them grown ahead; volumes of
-    /// expiring blobs are made when they are needed.
+    /// By class; the first volume of a class is in use. A code stays in the map once it had a volume, so its volumes
+    /// are created ahead of need. Volumes of expiring blobs are created on demand.
     open: BTreeMap<VolumeClass, Vec<VolumeId>>,
     /// Not writable any more, and not yet sealed.
     retiring: BTreeSet<VolumeId>,
-    /// Classes that had no volume for a write: since when, and when last. At most one entry for each class in use.
+    /// Classes that had no volume for a write, with the times of the first and the last refusal. At most one entry for
+    /// each class in use.
     refused: BTreeMap<VolumeClass, (Instant, Instant)>,
 }
 
@@ -98,7 +99,7 @@ impl Writable {
         }
     }
 
-    /// The volume to write now: open, with all its nodes there as far as is known.
+    /// The volume to write now: open, with all its nodes live as far as is known.
     pub(crate) fn first(&self, class: impl Into<VolumeClass>) -> Option<VolumeId> {
         let class = self.place.possible(class.into());
         let leased = self.leased.lock();
@@ -122,7 +123,7 @@ impl Writable {
         self.files.role(volume).is_none() || self.files.has_room()
     }
 
-    /// Makes the volume to write now, unless another task just did. While none can be made, waits until
+    /// Creates the volume to write now, unless another task just did. While none can be created, waits until
     /// `VOLUME_WAIT_MAX` after the first refusal of the class; later callers are refused at once.
     pub(crate) async fn make_first(&self, class: impl Into<VolumeClass>) -> Result<VolumeId, ControlError> {
         let class = self.place.possible(class.into());
@@ -136,7 +137,7 @@ impl Writable {
         }
     }
 
-    /// Notes that a class has no volume now. Whether that began less than `VOLUME_WAIT_MAX` ago.
+    /// Notes that a class has no volume now. Returns whether that began less than `VOLUME_WAIT_MAX` ago.
     fn may_wait(&self, class: VolumeClass) -> bool {
         let (mut leased, now) = (self.leased.lock(), Instant::now());
         let (since, last) = leased.refused.entry(class).or_insert((now, now));
@@ -153,8 +154,8 @@ impl Writable {
         self.first(class).ok_or_else(|| ControlError::NoWritableVolume { code: class.code, reason: reason() })
     }
 
-    /// Takes a volume out of use at once, for it failed or is full; `seal_retired` does the rest. Which node failed is
-    /// known to the links between replicas (`PlacementView::is_usable`).
+    /// Takes a volume out of use at once, because it failed or is full; `seal_retired` does the rest. The links between
+    /// replicas know which node failed (`PlacementView::is_usable`).
     pub(crate) fn retire(&self, volume: VolumeId) {
         let mut leased = self.leased.lock();
         for volumes in leased.open.values_mut() {
@@ -166,14 +167,15 @@ impl Writable {
         }
     }
 
-    /// Notes which nodes gossip finds. Every node does, so that the next leader knows since when a node is silent.
+    /// Notes which nodes gossip finds. Every node does this, so that the next leader knows how long a node has been
+    /// silent.
     pub(crate) fn listen(&self) {
         let registry = self.proposing.cache.get();
         let others = registry.nodes.iter().map(|node| node.id).filter(|node| *node != self.place.node);
         self.missing.lock().listen(others, &self.place.liveness, Instant::now());
     }
 
-    /// Takes volumes out of use that the repair planner ends; `seal_retired` does the rest.
+    /// Retires the volumes that the repair planner wants sealed; `seal_retired` does the rest.
     pub(crate) fn retire_orphans(&self, orphans: Vec<VolumeId>) {
         let mut leased = self.leased.lock();
         for volume in orphans {
@@ -182,8 +184,8 @@ impl Writable {
         }
     }
 
-    /// Ends the volumes that this node leads when its disk takes no more needles and other nodes have room: writers go
-    /// there. One that another node leads ends by the first append that finds no room here.
+    /// Retires the volumes that this node leads when its disk is full and other nodes have room, so that writes go to
+    /// those nodes. A volume that another node leads is retired by the first append that finds no room here.
     pub(crate) fn leave_full_disk(&self) {
         if !self.place.is_full_here() {
             return;
@@ -198,7 +200,7 @@ impl Writable {
         }
     }
 
-    /// Ends the volumes that this node leads and that hold much garbage: only a sealed one returns its space.
+    /// Retires the volumes that this node leads and that hold much garbage. Only a sealed volume frees its space.
     pub(crate) fn leave_garbage(&self) {
         let open: Vec<VolumeId> = self.leased.lock().open.values().flatten().copied().collect();
         let registry = self.proposing.cache.get();
@@ -212,7 +214,7 @@ impl Writable {
         }
     }
 
-    /// Ends the volumes of expiring blobs that no blob can be written to any more.
+    /// Retires the volumes of expiring blobs that no blob can be written to any more.
     fn retire_expiring(&self) {
         let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
         let is_open = |volume: VolumeId| registry.volume(volume).is_some_and(|it| it.state <= VolumeState::Open);
@@ -224,7 +226,7 @@ impl Writable {
         self.leased.lock().open.retain(|class, volumes| class.ttl_ms.is_none() || !volumes.is_empty());
     }
 
-    /// Ends open volumes whose file is gone here, so that what the other replicas have of them is copied
+    /// Retires open volumes whose local file is missing, so that their data is copied from the other replicas
     /// (`local_repair`).
     pub(crate) fn retire_missing(&self) {
         let registry = self.proposing.cache.get();
@@ -236,8 +238,8 @@ impl Writable {
         }
     }
 
-    /// Seals what was retired, several volumes at once: each may wait for seconds for a replica that says nothing. A
-    /// volume that gives no length stays *sealing* and is tried again (seal-keeps-acknowledged).
+    /// Seals the retired volumes, several at once, because each seal may wait for seconds for a silent replica. A
+    /// volume whose length can't be determined stays *sealing* and is tried again (seal-keeps-acknowledged).
     pub(crate) async fn seal_retired(&self) {
         self.retire_expiring();
         let retiring: Vec<_> = self.leased.lock().retiring.iter().copied().collect();
@@ -250,7 +252,7 @@ impl Writable {
         stream::iter(retiring).for_each_concurrent(SEALS_AT_ONCE_MAX, seal).await;
     }
 
-    /// Ends the volumes of codes that can't be met since a datacenter is gone; others are used in their place.
+    /// Retires the volumes whose codes can't be met because a datacenter is gone. Other volumes are used instead.
     fn retire_impossible(&self) {
         let mut leased = self.leased.lock();
         let OpenVolumes { open, retiring, .. } = &mut *leased;
@@ -259,7 +261,7 @@ impl Writable {
         }
     }
 
-    /// Brings every code in use up to its open volumes; one that can't be met holds back no other.
+    /// Creates the missing open volumes for every code in use. A code that can't be met does not block the others.
     pub(crate) async fn grow_all(&self) -> Result<(), ControlError> {
         self.retire_impossible();
         let used: Vec<_> = self.leased.lock().open.keys().copied().filter(|class| class.ttl_ms.is_none()).collect();
@@ -271,7 +273,7 @@ impl Writable {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Makes volumes of a class until `target` can be written to, first those that are registered already.
+    /// Creates volumes of a class until `target` of them are writable. Volumes that are already registered come first.
     async fn grow(&self, class: VolumeClass, target: usize) -> Result<(), ControlError> {
         let _growing = self.growing.lock().await;
         self.adopt().await?;
@@ -289,7 +291,7 @@ impl Writable {
             attempts += 1;
             match self.make(&record).await {
                 Ok(()) => attempts = 0,
-                // Another set of nodes may do it; the files that were made are ended.
+                // Another set of nodes may succeed. The volume whose files were partly created is retired.
                 Err(error) if attempts < PLACE_ATTEMPTS_MAX && !record.secondaries.is_empty() => {
                     tracing::warn!(volume = %record.id, %error, "a volume could not be made; trying elsewhere");
                     self.leased.lock().retiring.insert(record.id);
@@ -325,13 +327,13 @@ impl Writable {
         fitting.next().cloned()
     }
 
-    /// Takes every volume of this node that the registry knows to where its state says it belongs. A cancelled or
-    /// failed creation is finished here, so that it is not followed by another one.
+    /// Handles each of this node's volumes in the registry according to its state. A cancelled or failed creation is
+    /// finished here, so that no further volume is created in its place.
     async fn adopt(&self) -> Result<(), ControlError> {
         let registry = self.proposing.cache.get();
         let mut unmade = None;
         for volumes in self.leased.lock().open.values_mut() {
-            // Another node may have ended one.
+            // Another node may have sealed one of these volumes.
             volumes.retain(|volume| registry.volume(*volume).is_some_and(|record| record.state <= VolumeState::Open));
         }
         for record in registry.primaries_of(self.place.node) {
@@ -349,13 +351,14 @@ impl Writable {
                 VolumeState::Open if is_leased => {}
                 VolumeState::Open => match self.files.state(record.id) {
                     Some(status) if !status.sealed && !status.fenced && status.failed.is_none() => {
-                        self.add(record); // first, for what can't be resumed is retired
+                        self.add(record); // first, because a failed resume retires the volume
                         if status.durable > status.committed {
                             self.resume(record.id);
                         }
                     }
                     found => {
-                        // It may have held acknowledged bytes: never created anew, for ever sealing if it is lost.
+                        // The volume may have held acknowledged bytes, so its file is never created again. If the
+                        // volume is lost, it stays *sealing* for ever.
                         let reason = found.map_or("its file is missing", |_| "it is fenced, sealed or failed here");
                         tracing::error!(volume = %record.id, reason, "an open volume takes no more appends");
                         self.leased.lock().retiring.insert(record.id);
@@ -364,14 +367,15 @@ impl Writable {
                 VolumeState::Sealing => {
                     self.leased.lock().retiring.insert(record.id);
                 }
-                VolumeState::Sealed | VolumeState::Dropped => {} // `local_repair` ends and fills it, or deletes it
+                VolumeState::Sealed | VolumeState::Dropped => {} // `local_repair` seals and fills it, or deletes it
             }
         }
         unmade.map_or(Ok(()), Err)
     }
 
-    /// Something was in flight when this node's earlier life ended. Whether it counts is settled now: until then the
-    /// volume closes nothing, and would hold W_data until the next append (closed-before-watermark).
+    /// An append was in flight when this node last stopped. This decides now whether the append counts. Until then the
+    /// volume's closed timestamp does not advance, and the volume would hold W_data until the next append
+    /// (closed-before-watermark).
     fn resume(&self, volume: VolumeId) {
         if let Err(error) = self.replicas.resume(volume) {
             tracing::warn!(%volume, %error, "what was in flight is not settled; the volume is ended");
@@ -394,7 +398,7 @@ impl Writable {
         let registry = self.proposing.cache.get();
         let set =
             self.place.select(&registry, code).map_err(|missing| match self.place.could_meet(&registry, code) {
-                // With every node there it could: it is worth another try.
+                // The code could be met if every node were live, so a retry may succeed.
                 true => {
                     let reason = format!("{missing}{}", self.place.reported_full(&registry));
                     ControlError::NoWritableVolume { code, reason }
@@ -413,13 +417,13 @@ impl Writable {
         self.proposing.propose_stamped(command).await
     }
 
-    /// Makes the files of a registered volume on all its nodes and opens it for appends.
+    /// Creates the files of a registered volume on all its nodes and opens it for appends.
     async fn make(&self, record: &VolumeRecord) -> Result<(), ControlError> {
         let volume = record.id;
         self.proposing.clock.observe(record.created); // closed-before-watermark: before its first needle is stamped
         let made = join_all(record.replicas().map(|node| self.make_on(record, node))).await;
         made.into_iter().collect::<Result<Vec<()>, ControlError>>()?;
-        stop_point("volume-made").await; // all have their files, and no node may append yet
+        stop_point("volume-made").await; // all replicas have files, and no node may append yet
         let record = self.proposing.propose_volume(Command::OpenVolume { volume }).await?;
         self.add(&record);
         Ok(())
@@ -447,8 +451,8 @@ impl Writable {
         let registry = self.proposing.cache.get();
         let record = registry.volume(volume).ok_or(ControlError::NoSuchVolume { volume })?;
         let record = match record.state {
-            // It never took an append, so no other node has to confirm its end: one whose node died before it had made
-            // its files would hold W_data until that node is back.
+            // The volume never accepted an append, so no other node has to confirm its length. Otherwise a volume whose
+            // node died before creating its files would hold W_data until that node is back.
             VolumeState::Creating => self.proposing.propose_volume(Command::AbandonVolume { volume }).await?,
             VolumeState::Open => {
                 let command = Command::BeginSeal { volume, epoch: record.epoch };
@@ -458,7 +462,7 @@ impl Writable {
             VolumeState::Dropped => return Ok(()),
         };
         // seal-keeps-acknowledged: each replica makes the new epoch durable, refusing appends under the old one, and
-        // only then says how long it is; the registry decides the length; then the replicas end there.
+        // only then reports its length. The registry decides the final length, and the replicas are sealed at it.
         let epoch = record.epoch;
         let is_sole = record.secondaries.is_empty() && record.primary == self.place.node;
         let length = match record.sealed_length {
@@ -474,7 +478,7 @@ impl Writable {
         };
         if is_sole {
             if self.files.state(volume).is_some_and(|status| !status.sealed) {
-                self.files.fence(volume, epoch).await?; // again, if it was elsewhere that the volume was given up
+                self.files.fence(volume, epoch).await?; // again, in case another node gave the volume up
                 self.files.seal_at(volume, epoch, length).await?;
             }
             return Ok(());
@@ -485,7 +489,7 @@ impl Writable {
         Ok(())
     }
 
-    /// Where a volume ends that is being sealed: where its replicas do, or its mirrors if no complete one is left.
+    /// The final length of a sealing volume: that of its replicas, or of its mirrors if no complete replica is left.
     async fn end_of(&self, registry: &Registry, record: &VolumeRecord, is_sole: bool) -> Result<u64, ControlError> {
         if registry.has_lost(record, &[]) {
             return self.mirrored(record.id).await;
@@ -500,7 +504,7 @@ impl Writable {
         }
     }
 
-    /// Fences the replicas of a volume; returns where they end.
+    /// Fences the replicas of a volume; returns their length.
     async fn fence(&self, volume: VolumeId, epoch: Epoch, is_sole: bool) -> Result<u64, ControlError> {
         let known = match self.known.get() {
             Some(known) => known.committed(volume).await,
@@ -516,8 +520,9 @@ impl Writable {
         Ok(length)
     }
 
-    /// Where a volume ends whose replicas are all lost, or shorter than a mirror (`lost-node-seals`): behind the last
-    /// needle that a mirror has. Nothing else is left of it, and until it ends W_data is stalled.
+    /// The final length of a volume whose replicas are all lost, or shorter than a mirror (`lost-node-seals`). It is
+    /// the end of the last needle that any mirror has. No other data of the volume is left, and W_data is stalled until
+    /// the volume is sealed.
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, ControlError> {
         let known = self.known.get().ok_or(ControlError::Stopped)?;
         let length = known.mirrored(volume).await.map_err(|reason| ControlError::Adoption { volume, reason })?;
@@ -533,9 +538,9 @@ impl Writable {
 
     /// ids-issued-once, rollback-detected: a file of ours that the registry does not account for means that the
     /// registry went back in time, and would issue ids and offsets again. Call before anything is created, with the
-    /// files as they were before this node registered itself: another one may seal a volume at any time, and its new
-    /// epoch is in our file as soon as in the registry, so that files looked at later could be ahead of a registry
-    /// looked at earlier.
+    /// files as they were before this node registered itself. Another node may seal a volume at any time, and the new
+    /// epoch reaches our file as early as the registry. So files that are read later could be ahead of a registry that
+    /// was read earlier.
     pub(crate) fn check_files(&self, files: &[VolumeStatus]) -> Result<(), ControlError> {
         let registry = self.proposing.cache.get();
         for status in files {

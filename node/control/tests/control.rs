@@ -1,4 +1,4 @@
-//! The promises of the control group over the real stack of one node.
+//! Tests the guarantees of the control group over the real stack of one node.
 
 mod stack;
 
@@ -77,7 +77,7 @@ async fn keys_and_volume_ids_are_never_issued_twice_across_restarts() {
         let next = stack.control.lease_volume(code("200")).await.unwrap();
         assert!(next != volume && !retired.contains(&volume), "a retired volume came back");
         if life % 2 == 0 {
-            stack.until_state(volume, VolumeState::Sealed).await; // the other lives end wherever the seal is
+            stack.until_state(volume, VolumeState::Sealed).await; // the other runs stop at any point of the seal
             retired.insert(volume);
         }
         for record in stack.control.volumes() {
@@ -255,7 +255,7 @@ async fn watermarks_only_move_forward_also_across_a_restart() {
         parked: 0,
         held: None,
     };
-    // Of a node that leads every partition.
+    // The report of a node that leads every partition.
     let of_node = |meta, data, reported_at| NodeReport {
         source: datacenter(2),
         applied: (0..4).map(PartitionId).chain([PartitionId::CATALOG]).map(|partition| (partition, at(meta))).collect(),

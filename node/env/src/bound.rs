@@ -8,7 +8,8 @@
 //! The slots are written alternately, so that a torn write leaves the previous one intact; the slot with the greater
 //! counter is valid. They are 4096 bytes apart, so that no device writes both at once. See docs/formats/clock-bound.md.
 //!
-//! The third slot belongs to this file because both say the same: whether the node may issue a stamp.
+//! The third slot belongs to this file because it serves the same purpose as the bound: it determines whether the node
+//! may issue a stamp.
 //!
 //! Invariants: a bound is durable before `write` returns; a file that exists has at least one intact slot, because it
 //! gets its name only after that slot is synced.
@@ -73,7 +74,7 @@ impl BoundFile {
         let Some((counter, bound)) = newest else {
             return Err(BoundError::Damaged { path: path.to_owned(), reason: reasons.join("; ") });
         };
-        // A damaged one counts as missing: the others send their notice again.
+        // A damaged slot counts as missing: the other datacenters send their notice again.
         let is_given_up = read_slot(GIVEN_UP_OFFSET)? == given_up_slot();
         Ok((Self { file, counter, is_given_up }, (bound != Timestamp::ZERO).then_some(bound)))
     }
@@ -83,7 +84,7 @@ impl BoundFile {
         self.is_given_up
     }
 
-    /// Makes it durable that the datacenter was given up.
+    /// Durably records that the datacenter was given up.
     pub(crate) fn write_given_up(&mut self) -> Result<(), DiskError> {
         self.file.write_at(&[IoSlice::new(&given_up_slot())], GIVEN_UP_OFFSET)?;
         self.file.sync_data()?;

@@ -1,8 +1,9 @@
 //! Room for metadata on a disk that objects, or other programs, have filled (full-disk-keeps-metadata).
 //!
-//! The metadata store can't go on after its log found no space. So it checks here before each sync, and waits while
-//! there is none: nothing has failed then, nothing is acknowledged, and reads continue. Shortly before that, a ballast
-//! file beside the log is deleted. Deletes and trimming use its space, and return more.
+//! The metadata store cannot continue after a write to its log has run out of space. It therefore checks the free space
+//! before each sync, and waits while there is too little. During the wait the store has not failed, acknowledges
+//! nothing, and still serves reads. Shortly before the disk is that full, a ballast file beside the log is deleted.
+//! Deletes and trimming use its space, and then free more.
 //!
 //! ```text
 //! free space   what is still accepted
@@ -12,7 +13,7 @@
 //!     16 MiB   deletes, raft, cursors and trimming; below it the log waits
 //! ```
 //!
-//! Invariants: ballast is made only where objects have room beside it; `look` never reports more room than there is.
+//! Invariants: the ballast is created only if it leaves room for objects; `look` never reports more room than there is.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ use crate::free_bytes;
 
 /// The file that is deleted to make room.
 const BALLAST_NAME: &str = "ballast";
-/// Its size: room for some 100,000 deletes.
+/// The size of the ballast: room for about 100,000 deletes.
 pub const BALLAST_BYTES: u64 = 64 << 20;
 /// Below this the ballast is deleted.
 const BALLAST_KEPT_MIN: u64 = 32 << 20;
@@ -34,9 +35,10 @@ const BALLAST_KEPT_MIN: u64 = 32 << 20;
 const NEW_OBJECTS_MIN: u64 = 128 << 20;
 /// Below this the log waits. Writes between two syncs and the tables of the store need some room as well.
 const LOG_MIN: u64 = 16 << 20;
-/// So much more must be free before more is accepted again: else files that come and go would change it all the time.
+/// Hysteresis: this much extra space must be free before more kinds of writes are accepted again. Otherwise temporary
+/// files would change the state all the time.
 const MORE_MIN: u64 = 8 << 20;
-/// How often a log that waits looks again.
+/// How often a waiting log checks the free space again.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What the disk has room for.
@@ -57,7 +59,7 @@ impl Room {
         }
     }
 
-    /// The room for so many free bytes, if it was `before`.
+    /// The state for `free` bytes of free space, if the previous state was `before`.
     fn after(before: Self, free: u64) -> Self {
         Self::of(free).min(before.max(Self::of(free.saturating_sub(MORE_MIN))))
     }
@@ -67,14 +69,14 @@ type FreeBytes = Box<dyn Fn(&Path) -> Option<u64> + Send + Sync>;
 
 /// See the module.
 pub struct DiskRoom {
-    /// That of the store.
+    /// The directory of the store.
     directory: PathBuf,
-    /// Ballast is made only with more than this free.
+    /// The ballast is created only if more than this many bytes are free.
     ballast_free_min: u64,
     free: FreeBytes,
     room: AtomicU8,
     has_no_ballast: AtomicBool,
-    /// The node stops: a log that waits gives up.
+    /// Set when the node stops: a waiting log gives up.
     closed: Mutex<bool>,
     changed: Condvar,
 }
@@ -97,7 +99,7 @@ impl DiskRoom {
         }
     }
 
-    /// What there was room for at the last look. Costs nothing.
+    /// The result of the last check. Does not access the disk.
     pub fn room(&self) -> Room {
         decode(self.room.load(Ordering::Relaxed))
     }
@@ -106,7 +108,7 @@ impl DiskRoom {
         (self.free)(&self.directory).unwrap_or(u64::MAX) // an unknown disk is used until it fails
     }
 
-    /// Looks at the disk, and deletes the ballast if it is almost full.
+    /// Checks the free space, and deletes the ballast if the disk is almost full.
     pub fn look(&self) -> Room {
         let mut free = self.free();
         if free < BALLAST_KEPT_MIN && std::fs::remove_file(self.ballast()).is_ok() {
@@ -131,7 +133,7 @@ impl DiskRoom {
     /// Waits until the log may be written. Blocks; not for async tasks.
     ///
     /// # Errors
-    /// Why it may not: the node stops meanwhile.
+    /// A message if the node stops during the wait.
     pub fn wait_for_log(&self) -> Result<(), String> {
         while self.look() == Room::Nothing {
             let mut closed = self.closed.lock();
@@ -143,7 +145,7 @@ impl DiskRoom {
         Ok(())
     }
 
-    /// The node stops: from now on nothing waits for room.
+    /// Called when the node stops. From then on no caller waits for space.
     pub fn close(&self) {
         *self.closed.lock() = true;
         self.changed.notify_all();
@@ -153,7 +155,7 @@ impl DiskRoom {
         self.directory.join(BALLAST_NAME)
     }
 
-    /// Makes the ballast if it is missing and the disk has plenty of room. Does nothing on file systems that can't
+    /// Creates the ballast if it is missing and the disk has plenty of room. Does nothing on file systems that can't
     /// reserve space.
     pub fn keep_ballast(&self) {
         let path = self.ballast();

@@ -1,4 +1,4 @@
-//! The free space on the file system of a directory, and errors for want of it.
+//! The free space on the file system of a directory, and out-of-space errors.
 //!
 //! Invariant: space reserved for the superuser does not count as free.
 

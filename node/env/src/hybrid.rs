@@ -59,7 +59,7 @@ struct Shared {
 struct State {
     guard: ClockGuard,
     wanted: Option<Timestamp>,
-    /// It has to be made durable that the datacenter was given up.
+    /// Set when the thread must durably record that the datacenter was given up.
     notes_given_up: bool,
     stopping: bool,
 }
@@ -219,8 +219,9 @@ impl HybridClock {
         self.shared.forbidden.store(true, Ordering::Relaxed);
     }
 
-    /// The other datacenters have given this one up (`forgotten-gets-notice`): from now on no client's write is
-    /// stamped. Reads go on. The node remembers it when it starts again, also without a link to the others.
+    /// Records that the other datacenters have given up this datacenter (`forgotten-gets-notice`). From now on no
+    /// client write is stamped. Reads continue. The state survives a restart, even without a link to the other
+    /// datacenters.
     pub fn give_up(&self) {
         if !self.shared.given_up.swap(true, Ordering::Relaxed) {
             self.shared.state.lock().notes_given_up = true;

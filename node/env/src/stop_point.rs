@@ -11,7 +11,7 @@ use std::fs::OpenOptions;
 /// The variable that names a point and a file.
 const VARIABLE: &str = "MERIDIAN_STOP_AT";
 
-/// A point with that name.
+/// Marks the stop point with this name.
 pub async fn stop_point(name: &str) {
     if !cfg!(debug_assertions) {
         return;

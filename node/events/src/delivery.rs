@@ -1,7 +1,7 @@
-//! One rule in one partition: performs the effects of `EventDelivery`.
+//! Event delivery for one rule in one partition: performs the effects of `EventDelivery`.
 //!
-//! It runs while this node leads the partition, and is dropped at any point when that ends. Its successor continues
-//! behind the committed progress, and sends again what came after it.
+//! A delivery runs while this node leads the partition, and can be dropped at any point when the leadership ends. The
+//! next delivery resumes from the committed progress, and sends all later events again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use crate::message::message;
 use crate::report::{Figures, Running};
 use crate::webhook::Webhook;
 
-/// What a delivery works with.
+/// The inputs of a delivery.
 pub(crate) struct Delivery {
     pub meta: Meta,
     pub own: DatacenterId,
@@ -28,14 +28,14 @@ pub(crate) struct Delivery {
     pub partition: PartitionId,
     pub bucket: Arc<BucketRow>,
     pub rule: EventRule,
-    /// `None`: this node does not know it. Its events wait for a leader that does.
+    /// `None`: the webhook is not configured on this node. Its events wait for a leader on which it is configured.
     pub webhook: Option<Arc<Webhook>>,
     pub figures: Arc<Figures>,
-    /// The partition has applied something.
+    /// Notified when the partition has applied new entries.
     pub advanced: Arc<Notify>,
 }
 
-/// Why a delivery ends early. It is started again.
+/// Why a delivery ends early. The delivery is then restarted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DeliveryError {
     #[error(transparent)]
@@ -118,7 +118,7 @@ impl Delivery {
         }
     }
 
-    /// Where the last leader was. A new rule begins when it was added.
+    /// The progress that the last leader committed. A new rule starts at the time when it was added.
     async fn committed(&self) -> Result<DeliveryProgress, DeliveryError> {
         let progress = {
             let (view, target) = (self.meta.local_view(self.partition)?, self.target());
@@ -181,7 +181,7 @@ impl Delivery {
         *reported = progress;
     }
 
-    /// Shows the time of the first event that waits, and why the last request failed.
+    /// Reports the time of the oldest pending event, and why the last request failed.
     fn show(&self, oldest: Option<Timestamp>, problem: Option<&str>) {
         let running = Running { webhook: self.rule.webhook.clone(), oldest, problem: problem.map(str::to_owned) };
         self.figures.running.lock().insert((self.partition, self.target()), running);

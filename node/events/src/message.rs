@@ -1,6 +1,6 @@
 //! The body of a request: records in AWS's form, version 2.1.
 //!
-//! The log does not contain who sent a request and from where, so those fields have fixed values.
+//! The log does not record the sender of a request or its address, so those fields have fixed values.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/notification-content-structure.html>
 
@@ -8,10 +8,10 @@ use meridian_index::{BucketRow, EventKind, ObjectEvent};
 use meridian_object::event_name;
 use serde_json::{Value, json};
 
-/// Stands for what is not known.
+/// Placeholder for unknown values.
 const UNKNOWN: &str = "unknown";
 
-/// The records of some events of one bucket. `region` names the datacenter that took the writes.
+/// The records of some events of one bucket. `region` names the datacenter that accepted the writes.
 pub(crate) fn message(bucket: &BucketRow, rule: &str, region: &str, events: &[ObjectEvent]) -> Vec<u8> {
     let records: Vec<Value> = events.iter().map(|event| record(bucket, rule, region, event)).collect();
     json!({ "Records": records }).to_string().into_bytes()
@@ -56,7 +56,7 @@ fn sequencer(event: &ObjectEvent) -> String {
     event.stamp.to_bytes().iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// As in a form, but with slashes.
+/// Encodes a key like a form value, but keeps slashes.
 fn key_text(key: &str) -> String {
     form_urlencoded::byte_serialize(key.as_bytes()).collect::<String>().replace("%2F", "/")
 }

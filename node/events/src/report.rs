@@ -1,4 +1,4 @@
-//! What operators see of the delivery: for each rule how much waits and why, and sums for `/metrics`.
+//! Delivery status for operators: the backlog of each rule and its cause, and totals for `/metrics`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,27 +16,27 @@ pub struct RuleReport {
     pub webhook: String,
     /// Events that the webhook has not accepted yet.
     pub waiting: u64,
-    /// There are more of them, which were not counted.
+    /// More events are pending than were counted.
     pub is_longer: bool,
-    /// When the first of them happened.
+    /// The time of the oldest pending event.
     pub oldest_unix_ms: Option<u64>,
     pub accepted: u64,
     /// Events that were left out because the receiver refused them.
     pub refused: u64,
     /// Log entries that were removed before they were read, because the webhook was too far behind.
     pub missed: u64,
-    /// Why the last request failed, as far as this node has sent it.
+    /// Why the last request failed, if this node sent it.
     pub problem: Option<String>,
 }
 
-/// Figures of one webhook, of the partitions that this node leads.
+/// Metrics of one webhook, for the partitions that this node leads.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WebhookFigures {
     pub accepted: u64,
     pub refused: u64,
     pub missed: u64,
     pub failed_requests: u64,
-    /// Since the oldest event that was read and not accepted.
+    /// The age of the oldest event that was read but not accepted.
     pub lag_ms: u64,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct WebhookCounts {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Running {
     pub webhook: String,
-    /// Of the first event that was read and not accepted.
+    /// The time of the oldest event that was read but not accepted.
     pub oldest: Option<Timestamp>,
     pub problem: Option<String>,
 }
@@ -76,7 +76,7 @@ impl Figures {
         running.iter().filter(|((_, of), _)| of == target).find_map(|(_, running)| running.problem.clone())
     }
 
-    /// By name of the webhook.
+    /// The metrics of each webhook, by name.
     pub fn of_webhooks(&self, now: Timestamp) -> BTreeMap<String, WebhookFigures> {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let mut figures: BTreeMap<String, WebhookFigures> = self

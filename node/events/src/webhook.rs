@@ -1,7 +1,7 @@
 //! A webhook: an address that receives events, and the HTTP client for it.
 //!
-//! Invariants: a request ends within `REQUEST_TIMEOUT` and `REST_TIMEOUT`; at most `REQUESTS_MAX` run at once; a redirect
-//! is not followed, because it would carry the secret header to another address; the secret is in no log.
+//! Invariants: a request ends within `REQUEST_TIMEOUT` and `REST_TIMEOUT`; at most `REQUESTS_MAX` run at once; a
+//! redirect is not followed, because it would carry the secret header to another address; the secret is in no log.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -23,18 +23,18 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// From the start of a request to the head of its response, which says whether the events are accepted.
+/// Timeout from the start of a request to the response head, which says whether the events are accepted.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the rest of the response. If it takes longer, the connection is not used again.
+/// Timeout for the rest of the response. If it expires, the connection is not reused.
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Requests to one webhook at once, from one node.
+/// Maximum number of concurrent requests from one node to one webhook.
 const REQUESTS_MAX: usize = 16;
 /// The longest response that is read, in bytes; its content has no meaning.
 const RESPONSE_SIZE_MAX: usize = 64 << 10;
 /// The authorities that the system trusts (Debian and most others).
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// A header that proves to the receiver who sends.
+/// A header that authenticates the sender to the receiver.
 #[derive(Clone)]
 pub struct SecretHeader {
     pub name: HeaderName,
@@ -55,7 +55,7 @@ pub struct WebhookConfig {
     /// `http` or `https`.
     pub url: Uri,
     pub header: Option<SecretHeader>,
-    /// The authorities of its certificate, in PEM form; `None`: those of the system.
+    /// The CAs for the receiver's certificate, in PEM form; `None`: the system's CAs.
     pub ca: Option<PathBuf>,
 }
 
@@ -75,7 +75,7 @@ pub(crate) struct Webhook {
     places: Arc<Semaphore>,
 }
 
-/// Permits one request to a webhook. Only deliveries that have one hold events in memory.
+/// A permit for one request to a webhook. Only deliveries that have a permit hold events in memory.
 pub(crate) type Place = OwnedSemaphorePermit;
 
 impl Webhook {
@@ -92,17 +92,17 @@ impl Webhook {
         Ok(Self { config, client, places: Arc::new(Semaphore::new(REQUESTS_MAX)) })
     }
 
-    /// A place, if no other delivery waits for one.
+    /// Returns a permit, if no other delivery is waiting for one.
     pub fn free_place(&self) -> Option<Place> {
         Arc::clone(&self.places).try_acquire_owned().ok()
     }
 
-    /// Waits for a place, in the order of the calls.
+    /// Waits for a permit. Permits are granted in the order of the calls.
     pub async fn place(&self) -> Place {
         Arc::clone(&self.places).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Sends a message, and says what the receiver made of it.
+    /// Sends a message and returns the outcome.
     pub async fn send(&self, _place: Place, body: Vec<u8>) -> DeliveryEvent {
         let response = match tokio::time::timeout(REQUEST_TIMEOUT, self.client.request(self.request(body))).await {
             Ok(Ok(response)) => response,
@@ -144,13 +144,13 @@ fn authorities(config: &WebhookConfig) -> Result<RootCertStore, WebhookError> {
     if roots.is_empty() { Err(failed("it contains no certificate in PEM form".to_owned())) } else { Ok(roots) }
 }
 
-/// An error with its causes: the outermost one of an HTTP client says little.
+/// Formats an error with its causes, because the outermost error of an HTTP client has little detail.
 fn in_words(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// A receiver that does not know its sender, or that is missing, is still being set up: its events wait.
+/// A receiver that does not recognize the sender, or is not found, is assumed to be still in setup. Its events wait.
 fn judge(status: StatusCode) -> DeliveryEvent {
     let reason = format!("the receiver responded with {status}");
     match status {

@@ -1,10 +1,10 @@
 //! Starts and stops the deliveries of this node: one for each event rule in each partition that it leads.
 //!
-//! A rule whose webhook this node does not know has a delivery too, which only keeps its place in the log.
+//! A rule whose webhook this node does not know has a delivery too, which only holds the rule's position in the log.
 //!
-//! Invariants: a rule has at most one delivery in a partition on this node, and the old one has ended before the next
-//! one begins; the progress of a rule is forgotten only when the catalog's leader, asked after this node began to lead
-//! the partition, confirms that the rule is gone.
+//! Invariants: a rule has at most one delivery in a partition on this node, and the old delivery has ended before the
+//! next one begins; the progress of a rule is deleted only when the catalog's leader confirms that the rule no longer
+//! exists, in a query made after this node began to lead the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,20 +31,21 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after the rules of all buckets were read, as a multiple of the time that it took, and its limit.
 const RULES_PAUSE_FACTOR: u32 = 20;
 const RULES_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// After this time they are read even if the catalog's logs have nothing new: repairs change rows without an entry.
+/// After this time the rules are read even if the catalog's logs have no new entries, because repairs change rows
+/// without a log entry.
 const RULES_AGE_MAX: Duration = Duration::from_secs(60);
-/// An event that has waited for so long has a problem, also if this node does not know it.
+/// An event that has waited this long is reported as a problem, even if this node does not know the cause.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Partitions that a report reads at once.
 const READS_MAX: usize = 16;
 
-/// What events need of their node.
+/// The node settings that event delivery needs.
 pub struct EventsConfig {
     pub datacenter: DatacenterId,
     /// The name of the datacenter.
     pub region: String,
     pub webhooks: Vec<WebhookConfig>,
-    /// Whether every node of this datacenter understands the rows of progress.
+    /// Whether every node of this datacenter supports the progress rows.
     pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -78,7 +79,7 @@ type Rules = BTreeMap<EventTarget, (Arc<BucketRow>, EventRule)>;
 /// A delivery that runs.
 struct Started {
     rule: EventRule,
-    /// Notified when the partition has applied something.
+    /// Notified when the partition has applied new entries.
     advanced: Arc<Notify>,
     task: JoinHandle<()>,
 }
@@ -110,12 +111,12 @@ impl Events {
         Worker { inner: self.inner, rules, catalog: None, rules_read: now, rules_due: now, led }.run().await;
     }
 
-    /// By name of the webhook, for the partitions that this node leads.
+    /// The metrics of each webhook by name, for the partitions that this node leads.
     pub fn figures(&self, now: Timestamp) -> BTreeMap<String, WebhookFigures> {
         self.inner.figures.of_webhooks(now)
     }
 
-    /// All event rules with what this datacenter has not delivered yet.
+    /// All event rules, with the events that this datacenter has not delivered yet.
     ///
     /// # Errors
     /// A partition can't be read now.
@@ -217,7 +218,7 @@ async fn read_rules(meta: &Meta) -> Result<Rules, EventsError> {
 }
 
 impl Inner {
-    /// The end of a partition's own log, and how far the others are applied here.
+    /// The end of a partition's own log, and how far the logs of other datacenters are applied here.
     fn position(&self, partition: PartitionId) -> Option<(Sequence, CursorVector)> {
         let state = queries::state(&self.meta.local_view(partition).ok()?).ok()?;
         Some((state.next, state.cursors))
@@ -230,7 +231,7 @@ struct Worker {
     /// How far this node had applied the catalog's logs when the rules were read; `None`: they must be read.
     catalog: Option<(Sequence, CursorVector)>,
     rules_read: Instant,
-    /// When they may be read again.
+    /// When the rules may be read again.
     rules_due: Instant,
     led: BTreeMap<PartitionId, Led>,
 }
@@ -290,7 +291,7 @@ impl Worker {
             self.adjust(partition).await;
             if is_read && let Err(error) = self.forget(partition).await {
                 tracing::debug!(%error, %partition, "the progress of removed event rules is not forgotten yet");
-                self.catalog = None; // again, with the next reading
+                self.catalog = None; // retry with the next read of the rules
             }
         }
     }
@@ -310,7 +311,7 @@ impl Worker {
         Ok(true)
     }
 
-    /// Ends the deliveries of rules that are gone or have changed, and starts those that do not run.
+    /// Ends the deliveries of rules that were removed or changed, and starts the deliveries that are not running.
     async fn adjust(&mut self, partition: PartitionId) {
         let led = self.led.entry(partition).or_default();
         let is_current = |(target, started): &(&EventTarget, &Started)| {
@@ -348,7 +349,7 @@ impl Worker {
         }
     }
 
-    /// Forgets the progress of rules that are gone, so that their events need not be kept.
+    /// Deletes the progress of removed rules, so that their events need not be kept.
     async fn forget(&self, partition: PartitionId) -> Result<(), EventsError> {
         let known = queries::event_progress(&self.inner.meta.local_view(partition)?)?;
         let gone = known.into_iter().map(|(target, _)| target).filter(|target| !self.rules.contains_key(target));
@@ -367,7 +368,7 @@ impl Drop for Worker {
     }
 }
 
-/// Aborts deliveries and waits for their end, so that no request of theirs follows those of their successors.
+/// Aborts deliveries and waits until they have ended, so that none of their requests follows a successor's request.
 async fn end(started: Vec<Started>) {
     started.iter().for_each(|started| started.task.abort());
     for Started { task, .. } in started {

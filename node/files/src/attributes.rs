@@ -10,12 +10,12 @@
 //! xattr   percent-encoded JSON: {"user.name": "base64 of the value"}
 //! ```
 //!
-//! These are the names and forms of s3fs, and rclone writes `mtime` like this, so that trees which they have stored
-//! keep their attributes (ADR 0207). Other metadata of the object is kept. An object without them has the defaults of
-//! the mount.
+//! These are the names and formats of s3fs, and rclone writes `mtime` in the same format. Trees that these tools have
+//! stored therefore keep their attributes (ADR 0207). Other metadata of the object is kept. An object without these
+//! attributes has the defaults of the mount.
 //!
-//! Invariants: `of` accepts any metadata, because other clients write them too; what `metadata` writes, `of` reads
-//! back.
+//! Invariants: `of` accepts any metadata, because other clients write metadata too; `of` reads back everything that
+//! `metadata` writes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -44,9 +44,9 @@ const NAMES: [&str; 8] = ["mode", "uid", "gid", "mtime", "ctime", "atime", "rdev
 pub enum FileKind {
     File,
     Directory,
-    /// Its content is the target.
+    /// A symbolic link. The content of the object is the target.
     Link,
-    /// This and the following are empty objects, which mean something to the kernel only.
+    /// This kind and the following ones are empty objects that only the kernel interprets.
     Pipe,
     Socket,
     CharacterDevice,
@@ -54,7 +54,7 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    /// The type of a `st_mode`; without one, a file.
+    /// The file type of a `st_mode`; a regular file if it has no type bits.
     pub fn of_mode(mode: u32) -> Self {
         match mode & TYPE_MASK {
             TYPE_DIRECTORY => Self::Directory,
@@ -90,7 +90,7 @@ pub struct FileAttributes {
     pub changed_ns: i128,
     /// `None`: never set by a program, and shown as `modified_ns`.
     pub accessed_ns: Option<i128>,
-    /// The number of a device; 0 of other files.
+    /// The device number; 0 for other files.
     pub device: u32,
     pub extended: BTreeMap<String, Vec<u8>>,
     /// Metadata that means nothing to file systems.
@@ -98,7 +98,7 @@ pub struct FileAttributes {
 }
 
 impl FileAttributes {
-    /// Of a new file.
+    /// The attributes of a new file.
     pub fn new(kind: FileKind, permissions: u32, owner: Owner, modified_ns: i128) -> Self {
         let Owner { uid, gid, .. } = owner;
         let permissions = permissions & PERMISSIONS_MASK;
@@ -116,7 +116,7 @@ impl FileAttributes {
         }
     }
 
-    /// Of an object with this metadata. `is_directory`: its key ends with a slash.
+    /// The attributes of an object with this metadata. `is_directory`: its key ends with a slash.
     pub fn of(metadata: &[(String, String)], is_directory: bool, owner: Owner, stored_ns: i128) -> Self {
         let value = |name: &str| metadata.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
         let number = |name| value(name).and_then(|text| text.parse::<u32>().ok());
@@ -146,7 +146,7 @@ impl FileAttributes {
     /// The metadata of the object.
     ///
     /// # Errors
-    /// `AttributesTooLarge` over the 2 KiB that S3 allows.
+    /// `AttributesTooLarge` if the metadata exceeds the 2 KiB that S3 allows.
     pub fn metadata(&self) -> Result<Vec<(String, String)>, FileError> {
         let mut metadata = vec![
             ("mode".to_owned(), self.mode().to_string()),
@@ -170,7 +170,7 @@ impl FileAttributes {
         if size > USER_METADATA_SIZE_MAX { Err(FileError::AttributesTooLarge) } else { Ok(metadata) }
     }
 
-    /// The content was changed at this time.
+    /// Records that the content was changed at this time.
     pub fn note_write(&mut self, now_ns: i128) {
         (self.modified_ns, self.changed_ns) = (now_ns, now_ns);
     }
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(plain.other, pairs(&[("colour", "red")]));
         let directory = FileAttributes::of(&[], true, OWNER, 7);
         assert_eq!((directory.kind, directory.permissions), (FileKind::Directory, 0o755));
-        // As s3fs writes a link, and rclone a time.
+        // The formats in which s3fs writes a link and rclone writes a time.
         let link = FileAttributes::of(&pairs(&[("mode", "41471"), ("mtime", "1700000000.25")]), false, OWNER, 7);
         assert_eq!((link.kind, link.permissions), (FileKind::Link, 0o777));
         assert_eq!(link.modified_ns, 1_700_000_000_250_000_000);

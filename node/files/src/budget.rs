@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Names a request for the whole life of a budget.
+/// Identifies a request for the lifetime of a budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BudgetId(u64);
 
@@ -56,7 +56,7 @@ impl WriteBudget {
         Grant::Later(id)
     }
 
-    /// Ends a grant, or withdraws a request that waits. Returns the requests that are granted by this, in their order.
+    /// Ends a grant, or withdraws a waiting request. Returns the requests that are granted as a result, in order.
     pub fn release(&mut self, id: BudgetId) -> Vec<BudgetId> {
         match self.held.remove(&id) {
             Some(bytes) => self.used_bytes -= bytes,
@@ -81,7 +81,7 @@ impl WriteBudget {
         self.limit_bytes
     }
 
-    /// Requests that wait.
+    /// The number of waiting requests.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }

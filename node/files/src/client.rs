@@ -3,7 +3,7 @@
 //! A request that fails because an endpoint does not respond is repeated, at another endpoint if the transport has one,
 //! until `retry_for` has passed. Every request of this client may be repeated.
 //!
-//! Two headers make use of what this store can do and S3 can't; other stores ignore them (ADR 0208):
+//! Three headers enable features of this store that S3 does not have. Other stores ignore them (ADR 0208):
 //!
 //! ```text
 //! x-meridian-move: true       CopyObject also removes the source, without moving bytes if it can. The result then
@@ -33,7 +33,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Keys of one page of a listing.
 const PAGE_KEYS: usize = 1000;
 
-/// The way to an S3 gateway.
+/// The transport to an S3 gateway.
 pub trait Transport: Send + Sync + 'static {
     /// Scheme and authority of the endpoint that the next request goes to, such as `http://127.0.0.1:9000`.
     fn endpoint(&self) -> String;
@@ -53,11 +53,11 @@ pub struct Client {
     credentials: Arc<Credentials>,
     clock: Arc<dyn Clock>,
     retry_for: Duration,
-    /// How far the clock of the store is ahead of this one, by its last response.
+    /// How far the store's clock is ahead of the local clock, according to the store's last response.
     ahead_ms: Arc<AtomicI64>,
 }
 
-/// What a HEAD or a listing shows of an object.
+/// The properties of an object that a HEAD or a listing returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectHead {
     /// Without quotes.
@@ -108,16 +108,16 @@ impl Client {
     }
 
     /// # Errors
-    /// `NotFound`, or those of every request: `Denied`, `NoSpace`, `Failed`.
+    /// `NotFound`, or the errors of any request: `Denied`, `NoSpace`, `Failed`.
     pub async fn head(&self, bucket: &str, key: &str) -> Result<ObjectHead, FileError> {
         let response = self.call(Method::HEAD, &path_of(bucket, key), &[], Bytes::new()).await?;
         Ok(head_of(response.headers()))
     }
 
-    /// The bytes of a stored version from `start` on, at most `length`; fewer at its end.
+    /// Reads at most `length` bytes of a stored version from `start` on; fewer at the end of the version.
     ///
     /// # Errors
-    /// `Changed` when the object is another version by now.
+    /// `Changed` if the object has been replaced by another version.
     pub(crate) async fn read(
         &self,
         (bucket, key): (&str, &str),
@@ -161,8 +161,8 @@ impl Client {
         let (stored, is_repeated) = self.repeat(Method::PUT, &path_of(bucket, key), &headers, body).await;
         match stored {
             Ok(response) => Ok(head_of(response.headers()).etag),
-            // Did an earlier attempt store it, whose response was lost? Files have their time in their metadata, so
-            // that another client's can't be taken for this one.
+            // Check whether an earlier attempt stored the object and its response was lost. The metadata of a file
+            // contains its time, so another client's object can't be mistaken for this one.
             Err(FileError::Changed) if is_repeated && !metadata.is_empty() => {
                 let head = self.head(bucket, key).await?;
                 let is_same = head.size == size && metadata.iter().all(|pair| head.metadata.contains(pair));
@@ -224,7 +224,7 @@ impl Client {
         Ok(element(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
     }
 
-    /// One page of the keys behind `prefix`. `delimiter`: keys below it are returned as common prefixes.
+    /// One page of the keys that begin with `prefix`. `delimiter`: keys below it are returned as common prefixes.
     pub(crate) async fn list(
         &self,
         bucket: &str,
@@ -264,7 +264,7 @@ impl Client {
         self.call(Method::HEAD, &format!("/{bucket}"), &[], Bytes::new()).await.map(drop)
     }
 
-    /// The bytes that a bucket stores and may store, as far as the store says.
+    /// The bytes that a bucket stores and may store, if the store reports them.
     ///
     /// # Errors
     /// `NotFound`, `Denied`.
@@ -275,7 +275,7 @@ impl Client {
         Ok((number("x-meridian-used-bytes"), number("x-meridian-quota-bytes")))
     }
 
-    /// Checks that the user may write an object, without a change.
+    /// Checks that the user may write an object, without changing anything.
     ///
     /// # Errors
     /// `Denied`.
@@ -309,7 +309,7 @@ impl Client {
         Ok(UploadedPart { etag: head_of(response.headers()).etag, size })
     }
 
-    /// A part from the bytes of the stored version of the same object.
+    /// Copies a part from the stored version of the same object.
     pub(crate) async fn copy_part(
         &self,
         (bucket, key): (&str, &str),
@@ -329,7 +329,7 @@ impl Client {
         Ok(UploadedPart { etag: etag.trim_matches('"').to_owned(), size: range.end - range.start })
     }
 
-    /// Makes the object of its parts and returns its ETag.
+    /// Assembles the object from its parts and returns its ETag.
     pub(crate) async fn complete_upload(
         &self,
         (bucket, key): (&str, &str),
@@ -366,8 +366,8 @@ impl Client {
         self.repeat(method, path, headers, body).await.0
     }
 
-    /// Sends a request until it gets a response that is no temporary failure. Also returns whether it was sent more
-    /// than once: an earlier attempt may have had an effect then.
+    /// Sends a request until the response is not a temporary failure. Also returns whether the request was sent more
+    /// than once, in which case an earlier attempt may have had an effect.
     async fn repeat(
         &self,
         method: Method,
@@ -468,7 +468,7 @@ fn outcome_of(response: Response<Bytes>) -> Result<Response<Bytes>, FileError> {
     })
 }
 
-/// A copy or a Complete that takes long begins its response with 200, and may still fail.
+/// A slow copy or Complete begins its response with 200, and may still fail.
 fn checked(response: &Response<Bytes>) -> Result<(), FileError> {
     let text = text_of(response);
     match elements(&text, "Error").first() {

@@ -1,4 +1,4 @@
-//! The content of one open file: parts that were written, over the version that is stored.
+//! The content of one open file: the parts that were written, layered over the stored version.
 //!
 //! ```text
 //!   stored version   ░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░
@@ -6,17 +6,17 @@
 //!   sealed parts                                              ████  completely written; sent while the writer goes on
 //! ```
 //!
-//! `commit` makes one new version of all of it: what was not written is copied inside the store, gaps in buffered
-//! parts are read from the stored version. A small file is one PUT. Bytes of sealed parts can't be read back before
-//! that, so an access to them commits first.
+//! `commit` combines all of this into one new version. Ranges that were not written are copied inside the store, and
+//! gaps in buffered parts are read from the stored version. A small file is stored with one PUT. Bytes of sealed parts
+//! can't be read back before the commit, so an access to them commits first.
 //!
-//! A writer that finds the budget used first commits its own buffered parts, and then waits. So no file that waits
-//! holds memory that others wait for (`write-budget-holds`). Parts of idle files are committed by `on_pressure`. A file
-//! that is written in many places keeps small pages instead of parts (`scattered`).
+//! If the budget is exhausted, a writer first commits its own buffered parts, and then waits. A waiting file therefore
+//! holds no memory that other files wait for (`write-budget-holds`). Parts of idle files are committed by
+//! `on_pressure`. A file that is written in many places keeps small pages instead of parts (`scattered`).
 //!
 //! Invariants: `commit` returns `Ok` only when the store has acknowledged everything that was written before; a part
 //! exists only while its full size is reserved, also while it is sent; after an error, or when a commit was cancelled,
-//! the unwritten bytes are given up, and every later use of this content returns the error.
+//! the unwritten bytes are discarded, and every later use of this content returns the error.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -44,13 +44,13 @@ use scattered::ScatteredWrites;
 
 /// Parts that are copied inside the store at the same time.
 const COPIES_IN_FLIGHT_MAX: usize = 8;
-/// A file that was not written for so long may be committed when others wait for memory. Without this delay, files that
-/// are written at the same time would be stored after each part, and copied each time.
+/// A file that was not written for this long may be committed when other files wait for memory. Without this delay,
+/// files that are written at the same time would be stored after each part, and copied each time.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
-/// How long a file waits until the store has dropped the parts of an upload that is given up.
+/// How long a file waits until the store has dropped the parts of an aborted upload.
 const ABORT_DEADLINE: Duration = Duration::from_secs(5);
 
-/// What the open files of a process share.
+/// The state that the open files of a process share.
 #[derive(Clone)]
 pub struct ContentConfig {
     pub client: Client,
@@ -68,7 +68,7 @@ pub struct ContentConfig {
 pub struct FileContent {
     config: ContentConfig,
     state: Mutex<State>,
-    /// A copy for readers of attributes, who do not wait for uploads.
+    /// A copy for readers of attributes, so that they do not wait for uploads.
     shown: parking_lot::Mutex<Shown>,
 }
 
@@ -85,7 +85,7 @@ struct State {
     stored_end: u64,
     size: u64,
     buffered: BTreeMap<u32, Part>,
-    /// Takes all writes while it exists; `buffered` is empty then.
+    /// If set, receives all writes, and `buffered` is empty.
     scattered: Option<ScatteredWrites>,
     upload: Option<Upload>,
     attributes: FileAttributes,
@@ -129,7 +129,7 @@ struct Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        // Their reservations end with them.
+        // Aborting the tasks releases their reservations.
         self.sealed.values().for_each(JoinHandle::abort);
     }
 }
@@ -145,7 +145,7 @@ impl HeldFile<'_> {
         &self.state.key
     }
 
-    /// The object has another key from now on.
+    /// Changes the key of the object.
     pub async fn set_key(&mut self, key: String) {
         self.state.key = key;
         // If the store has copied the object, the ETag may be another one.
@@ -194,7 +194,7 @@ impl FileContent {
         Self { config, state: Mutex::new(state), shown: parking_lot::Mutex::new(Shown { size, attributes }) }
     }
 
-    /// Bytes, with those that are not committed yet.
+    /// The size in bytes, including uncommitted bytes.
     pub fn size(&self) -> u64 {
         self.shown.lock().size
     }
@@ -224,7 +224,7 @@ impl FileContent {
     /// Up to `length` bytes from `offset` on; fewer at the end of the file.
     ///
     /// # Errors
-    /// Those of reads from the store, and the one that an earlier write ended with.
+    /// The errors of reads from the store, or the error of an earlier failed write.
     pub async fn read(&self, offset: u64, length: u64) -> Result<Bytes, FileError> {
         let mut state = self.state.lock().await;
         state.check()?;
@@ -270,19 +270,19 @@ impl FileContent {
         Ok(bytes.freeze())
     }
 
-    /// Writes `data` into memory; sends parts that are complete. The file is modified now.
+    /// Writes `data` into memory and sends complete parts. Sets the modification time to now.
     ///
     /// # Errors
-    /// `TooLarge` beyond 10,000 parts; those of commits.
+    /// `TooLarge` beyond 10,000 parts; the errors of `commit`.
     pub async fn write(&self, offset: u64, data: &[u8]) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
         self.write_locked(&mut state, offset, data).await
     }
 
-    /// Writes `data` behind the last byte of the file.
+    /// Writes `data` after the last byte of the file.
     ///
     /// # Errors
-    /// Those of `write`.
+    /// The errors of `write`.
     pub async fn append(&self, data: &[u8]) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
         let end = state.size;
@@ -311,7 +311,7 @@ impl FileContent {
                 self.reserve_part(state, index).await?;
             }
             if state.scattered.is_some() && !self.write_scattered(state, at, piece).await? {
-                continue; // it was stored, and takes whole parts again
+                continue; // the file was stored, and uses whole parts again
             }
             let is_complete = state.buffered.get_mut(&index).is_some_and(|part| {
                 let end = start + piece.len();
@@ -343,7 +343,7 @@ impl FileContent {
     /// Changes the size; new bytes are zero.
     ///
     /// # Errors
-    /// Those of commits.
+    /// The errors of `commit`.
     pub async fn truncate(&self, size: u64) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
         state.check()?;
@@ -380,22 +380,23 @@ impl FileContent {
     /// Makes everything durable that was written before the call.
     ///
     /// # Errors
-    /// Those of the store. What was written since the last commit is lost then.
+    /// The errors of the store. Everything written since the last commit is then lost.
     pub async fn commit(&self) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
         state.check()?;
         self.commit_locked(&mut state).await
     }
 
-    /// Whether it holds memory, and was neither written for a while nor is used now.
+    /// Whether the file holds memory, has not been written for a while, and is not in use now.
     pub fn is_idle_with_parts(&self) -> bool {
         self.state.try_lock().is_ok_and(|state| state.is_idle_with_parts())
     }
 
-    /// Commits the file if it still is idle. It never waits for others that use the file: they may wait for memory.
+    /// Commits the file if it is still idle. Never waits for other users of the file, because they may be waiting for
+    /// memory.
     ///
     /// # Errors
-    /// Those of `commit`.
+    /// The errors of `commit`.
     pub async fn commit_if_idle(&self) -> Result<(), FileError> {
         match self.state.try_lock() {
             Ok(mut state) if state.is_idle_with_parts() => self.commit_locked(&mut state).await,
@@ -403,8 +404,8 @@ impl FileContent {
         }
     }
 
-    /// Takes over what other clients have stored since, unless there is something to commit: called when the file is
-    /// opened once more, so that a reader sees what was written before it opened the file.
+    /// Switches to the version that other clients have stored in the meantime, unless there are uncommitted changes.
+    /// Called when the file is opened again, so that a reader sees everything written before it opened the file.
     ///
     /// # Errors
     /// `NotFound`.
@@ -424,7 +425,7 @@ impl FileContent {
     /// Commits the file and keeps others from using it, so that its key can be changed.
     ///
     /// # Errors
-    /// Those of `commit`.
+    /// The errors of `commit`.
     pub async fn hold(&self) -> Result<HeldFile<'_>, FileError> {
         let mut state = self.state.lock().await;
         if state.failed.is_none() {
@@ -433,7 +434,7 @@ impl FileContent {
         Ok(HeldFile { config: &self.config, state })
     }
 
-    /// Gives up what was written and not committed, and releases its memory.
+    /// Discards uncommitted writes and releases their memory.
     pub async fn discard(&self) {
         let mut state = self.state.lock().await;
         state.drop_parts();
@@ -442,7 +443,7 @@ impl FileContent {
         self.abort(&state.key, upload).await;
     }
 
-    /// Memory for one more part, or `scattered` is set.
+    /// Reserves memory for one more part, or sets `scattered`.
     async fn reserve_part(&self, state: &mut State, index: u32) -> Result<(), FileError> {
         let mut reservation = self.config.buffer.try_reserve(self.config.part_size);
         if reservation.is_none() {
@@ -462,7 +463,7 @@ impl FileContent {
         Ok(())
     }
 
-    /// Writes into pages. Returns `false` if there is no memory for them: then everything before was stored.
+    /// Writes into pages. Returns `false` if there is no memory for them. In that case all earlier writes were stored.
     async fn write_scattered(&self, state: &mut State, offset: u64, data: &[u8]) -> Result<bool, FileError> {
         let range = offset..offset + data.len() as u64;
         while let Some(scattered) = &mut state.scattered {
@@ -478,7 +479,7 @@ impl FileContent {
         Ok(false)
     }
 
-    /// Memory for a part of a file that has no other buffered part.
+    /// Reserves memory for a part of a file that has no other buffered part.
     async fn reserve_with_nothing_held(&self) -> Reservation {
         if let Some(reservation) = self.config.buffer.try_reserve(self.config.part_size) {
             return reservation;
@@ -618,7 +619,7 @@ impl FileContent {
         Ok(etag)
     }
 
-    /// Stores the parts that have pages, and releases the memory of these.
+    /// Stores the parts that have pages, and releases the memory of the pages.
     async fn send_scattered(&self, state: &mut State) -> Result<BTreeMap<u32, UploadedPart>, FileError> {
         let Some(scattered) = state.scattered.take() else { return Ok(BTreeMap::new()) };
         let Some(upload) = &state.upload else { return Err(FileError::Changed) };
@@ -639,7 +640,7 @@ impl FileContent {
         stream::iter(sent).buffer_unordered(scattered.sending_max()).try_collect().await
     }
 
-    /// A part of which nothing was written since the last commit.
+    /// Stores a part that was not written since the last commit.
     async fn unwritten_part(&self, state: &State, upload: &str, index: u32) -> Result<UploadedPart, FileError> {
         let start = u64::from(index) * self.config.part_size;
         let end = (start + self.config.part_size).min(state.size);
@@ -648,7 +649,7 @@ impl FileContent {
             Some(stored) if end <= state.stored_end => {
                 self.config.client.copy_part(target, upload, index + 1, &stored.etag, start..end).await
             }
-            // It is behind the old end of the file: zeros, or the last bytes of the stored version and zeros.
+            // The part extends past the old end of the file: zeros, or the last stored bytes followed by zeros.
             _ => {
                 let empty = self.empty_part().await;
                 let Part { data, reservation, .. } = self.completed(state, index, empty).await?;
@@ -679,7 +680,7 @@ impl FileContent {
         Ok(part)
     }
 
-    /// Copies what the stored version has of `range` into `bytes`, which is zero or will be overwritten elsewhere.
+    /// Copies the stored bytes of `range` into `bytes`. The rest of `bytes` is zero or will be overwritten.
     async fn fill(&self, state: &State, range: Range<u64>, bytes: &mut [u8]) -> Result<(), FileError> {
         let end = range.end.min(state.stored_end);
         if let Some(stored) = state.stored.as_ref().filter(|_| range.start < end) {
@@ -712,7 +713,7 @@ impl FileContent {
         Ok(read.freeze())
     }
 
-    /// Another client has stored a new version since the file was opened: continues with that one.
+    /// Continues with the new version that another client has stored since the file was opened.
     async fn read_changed(&self, range: Range<u64>) -> Result<Bytes, FileError> {
         let (key, stored) = {
             let mut state = self.state.lock().await;
@@ -737,7 +738,7 @@ impl FileContent {
         error
     }
 
-    /// Ends an upload; what it has sent is lost.
+    /// Aborts an upload. The parts that it has sent are lost.
     async fn abort(&self, key: &str, upload: Option<Upload>) {
         let Some(mut upload) = upload else { return };
         upload.sealed.values().for_each(JoinHandle::abort);
@@ -775,7 +776,7 @@ impl State {
         self.scattered = None;
     }
 
-    /// Gives up what was not committed.
+    /// Discards uncommitted writes.
     fn fail(&mut self, error: FileError) -> FileError {
         self.drop_parts();
         self.upload = None;

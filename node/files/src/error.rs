@@ -30,7 +30,7 @@ pub enum FileError {
     AttributesTooLarge,
     #[error("there is no such attribute")]
     NoAttribute,
-    /// A lock of another owner.
+    /// Another owner holds a lock.
     #[error("the file is locked")]
     Locked,
     /// The object changed while it was used.

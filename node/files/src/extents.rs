@@ -1,4 +1,4 @@
-//! A set of byte ranges, in which adjacent and overlapping ranges are one: what was written of a part.
+//! A set of byte ranges that merges adjacent and overlapping ranges. It records which bytes of a part were written.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -65,7 +65,7 @@ impl Extents {
         count
     }
 
-    /// Removes everything at or behind `end`.
+    /// Removes everything at or after `end`.
     pub fn truncate(&mut self, end: u64) {
         self.0.split_off(&end);
         if let Some((_, last)) = self.0.iter_mut().next_back() {

@@ -2,8 +2,9 @@
 //! mount and WebDAV use it.
 //!
 //! It sends S3 requests that are signed with the keys of the user (`client`). So users, policies, quotas, encryption
-//! and homes of buckets hold for files as for any other S3 client, and a file is the object that S3 clients see (ADR
-//! 0206). The way to the S3 gateway is a `Transport`: HTTP from a mount, and a connection in memory inside a node.
+//! and homes of buckets apply to files as to any other S3 client, and a file is the object that S3 clients see (ADR
+//! 0206). Requests reach the S3 gateway through a `Transport`: HTTP from a mount, or an in-memory connection inside a
+//! node.
 //!
 //! ```text
 //!   mount (FUSE) · WebDAV

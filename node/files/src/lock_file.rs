@@ -3,8 +3,8 @@
 //! Conditional writes are linearizable within a datacenter, so a lock is exclusive there. Mounts in other datacenters
 //! do not see it in time (docs/consistency.md).
 //!
-//! Invariants: a lock is reported as taken only after its object was written; the locks that this mount holds are
-//! renewed three times in the time that they last; this mount changes the locks of a file one after the other.
+//! Invariants: a lock is reported as acquired only after its object was written; the locks that this mount holds are
+//! renewed three times per lease period; this mount changes the locks of a file one at a time.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -22,7 +22,7 @@ use crate::error::FileError;
 use crate::lock_table::{HeldLock, LEASE_MS, LockKind, LockOwner, LockRange, LockTable};
 use crate::tree::RESERVED;
 
-/// Writes of one lock that may fail because others were faster.
+/// How many writes of one lock may fail because of concurrent writes by other mounts.
 const ATTEMPTS_MAX: u32 = 100;
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS / 3);
 /// Files whose locks are renewed at the same time.
@@ -37,11 +37,11 @@ pub struct Locks(Arc<Inner>);
 struct Inner {
     client: Client,
     bucket: Arc<str>,
-    /// Names this mount in all locks.
+    /// Identifies this mount in all locks.
     mount: String,
     /// Files in which this mount has locks.
     files: Mutex<BTreeSet<String>>,
-    /// Held while the locks of a file are changed. Otherwise `files` could follow an earlier change than the store.
+    /// Held while the locks of a file are changed. Otherwise `files` could reflect an older change than the store does.
     turns: [tokio::sync::Mutex<()>; TURNS],
 }
 
@@ -56,7 +56,7 @@ impl Locks {
     /// A lock of another owner that would prevent this one.
     ///
     /// # Errors
-    /// Those of requests.
+    /// The errors of S3 requests.
     pub async fn test(
         &self,
         key: &str,
@@ -68,10 +68,10 @@ impl Locks {
         Ok(table.conflict(&self.owner(owner), range, kind, self.now_unix_ms()).cloned())
     }
 
-    /// Takes a lock.
+    /// Acquires a lock.
     ///
     /// # Errors
-    /// `Locked` if another owner has it.
+    /// `Locked` if another owner holds it.
     pub async fn lock(
         &self,
         key: &str,
@@ -87,10 +87,10 @@ impl Locks {
         .await
     }
 
-    /// Releases what an owner has of a range. Costs nothing in a file without locks of this mount.
+    /// Releases an owner's locks in a range. Costs nothing for a file in which this mount has no locks.
     ///
     /// # Errors
-    /// Those of requests; the lock then ends by itself.
+    /// The errors of S3 requests. The lock then expires.
     pub async fn unlock(&self, key: &str, owner: u64, range: LockRange) -> Result<(), FileError> {
         if !self.0.files.lock().contains(key) {
             return Ok(());
@@ -102,10 +102,10 @@ impl Locks {
         .await
     }
 
-    /// A file has another key: its locks follow it. Costs nothing in a file without locks of this mount.
+    /// Moves the locks of a file to its new key. Costs nothing for a file in which this mount has no locks.
     ///
     /// # Errors
-    /// Those of requests; the locks then end by themselves.
+    /// The errors of S3 requests. The locks then expire.
     pub async fn rename(&self, from: &str, to: &str) -> Result<(), FileError> {
         if !self.0.files.lock().contains(from) {
             return Ok(());
@@ -145,7 +145,7 @@ impl Locks {
         }
     }
 
-    /// Reads the table, changes it, and writes it unless it was changed meanwhile; then tries again.
+    /// Reads the table, changes it, and writes it back. Retries if the table was changed concurrently.
     async fn change(
         &self,
         key: &str,

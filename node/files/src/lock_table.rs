@@ -1,7 +1,7 @@
 //! Byte-range locks of one file, as POSIX defines them, between the mounts of a datacenter. Pure.
 //!
-//! Each lock ends at a time by itself, unless its mount renews it: locks of a machine that has failed end after
-//! `LEASE_MS`. Times are those of the store, so that the clocks of the machines do not matter.
+//! Each lock expires unless its mount renews it, so the locks of a failed machine expire after `LEASE_MS`. Times come
+//! from the store's clock, so that the clocks of the machines do not matter.
 //!
 //! Invariants: no two owners have locks on the same byte unless both are shared; an owner has one kind of lock on each
 //! byte.
@@ -36,7 +36,7 @@ pub struct HeldLock {
     pub owner: LockOwner,
     pub range: LockRange,
     pub kind: LockKind,
-    /// The process that took it; valid on its own machine.
+    /// The process that acquired the lock. The id is valid only on its own machine.
     pub process: u32,
     /// Milliseconds since 1970.
     pub until_unix_ms: u64,
@@ -63,8 +63,8 @@ impl LockTable {
         })
     }
 
-    /// Takes a lock, or changes the kind of the one that the owner has there. Returns false if another lock prevents
-    /// it; nothing has changed then.
+    /// Acquires a lock, or changes the kind of the owner's lock in that range. Returns false and changes nothing if
+    /// another lock conflicts.
     pub fn lock(&mut self, lock: HeldLock, now_unix_ms: u64) -> bool {
         if self.conflict(&lock.owner, lock.range, lock.kind, now_unix_ms).is_some() {
             return false;
@@ -74,7 +74,7 @@ impl LockTable {
         true
     }
 
-    /// Releases what an owner has of a range, and what has ended.
+    /// Releases an owner's locks in a range, and removes expired locks.
     pub fn unlock(&mut self, owner: &LockOwner, range: LockRange, now_unix_ms: u64) {
         let mut rest = Vec::with_capacity(self.held.len() + 1);
         for held in self.held.drain(..).filter(|held| held.until_unix_ms > now_unix_ms) {
@@ -94,7 +94,7 @@ impl LockTable {
         self.held = rest;
     }
 
-    /// Prolongs the locks of a mount. Those that have ended stay ended.
+    /// Renews the locks of a mount. Expired locks stay expired.
     pub fn renew(&mut self, mount: &str, now_unix_ms: u64) {
         let own = self.held.iter_mut().filter(|held| held.owner.mount == mount && held.until_unix_ms > now_unix_ms);
         own.for_each(|held| held.until_unix_ms = now_unix_ms + LEASE_MS);

@@ -1,9 +1,9 @@
 //! Blocks of stored versions in memory, shared by all files of a process, and which blocks to read ahead.
 //!
-//! A block belongs to one version of one object, so it never becomes wrong; versions that are no longer read are
-//! evicted like all blocks that were not used for the longest time.
+//! A block belongs to one version of one object, so it never becomes stale. Blocks of versions that are no longer read
+//! are evicted like all others, least recently used first.
 //!
-//! Invariants: the blocks are at most as large as the limit; a block is requested once, however many readers wait.
+//! Invariants: the total size of the blocks is at most the limit; a block is requested once, however many readers wait.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -42,7 +42,7 @@ pub struct ReadCache(Arc<Mutex<Blocks>>);
 struct Blocks {
     limit_bytes: u64,
     used_bytes: u64,
-    /// Each with the time of its last use.
+    /// Each block with the time of its last use.
     ready: BTreeMap<BlockId, (Bytes, u64)>,
     by_use: BTreeMap<u64, BlockId>,
     loading: BTreeMap<BlockId, Loading>,
@@ -139,7 +139,7 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// The blocks to load behind a read of `range` from a file of `size` bytes.
+    /// The blocks to read ahead after a read of `range` from a file of `size` bytes.
     pub fn behind(&mut self, range: Range<u64>, size: u64) -> Range<u64> {
         // The kernel may send the reads of one reader out of order.
         let is_near = range.start + BLOCK_SIZE >= self.at && range.start <= self.at + BLOCK_SIZE;

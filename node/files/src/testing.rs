@@ -42,9 +42,9 @@ pub(crate) struct Store {
     objects: Mutex<BTreeMap<String, Object>>,
     uploads: Mutex<BTreeMap<String, Upload>>,
     numbers: AtomicU64,
-    /// Refuses everything that stores bytes, as a store that is not available for a while.
+    /// Refuses every request that stores bytes, like a temporarily unavailable store.
     pub is_full: AtomicBool,
-    /// Refuses it for good.
+    /// Refuses such requests permanently.
     pub has_quota: AtomicBool,
 }
 

@@ -20,7 +20,7 @@ pub fn percent_encoded(text: &str, kept: &str) -> String {
     encoded
 }
 
-/// Decodes a text in which a space may be a `+`, as in the listings of S3; `None` if it is no UTF-8.
+/// Decodes a text in which a space may be a `+`, as in the listings of S3; `None` if it is not UTF-8.
 pub(crate) fn form_decoded(text: &str) -> Option<String> {
     percent_decoded(&text.replace('+', " "))
 }

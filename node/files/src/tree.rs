@@ -1,11 +1,11 @@
 //! Directories over the keys of a bucket.
 //!
-//! A directory exists while a key begins with it, and as an empty object whose key ends with a slash, which also has
-//! its attributes. A key that is also the beginning of others is shown as the directory only.
+//! A directory exists while a key begins with its path. It can also exist as an empty object whose key ends with a
+//! slash; that object holds its attributes. A key that is also the prefix of other keys is shown only as the directory.
 //!
-//! Renaming a file changes its key without moving bytes. A directory is renamed key by key: readers see some files in
-//! the old directory and some in the new one meanwhile. A record of it stays until its end, so that the same rename
-//! continues it after an interruption.
+//! Renaming a file changes its key without moving bytes. A directory is renamed key by key, so during the rename
+//! readers see some files in the old directory and some in the new one. A record of the rename exists until it
+//! completes, so that repeating an interrupted rename continues it.
 //!
 //! Invariants: names are keys unchanged; keys below `.meridian/` belong to this layer and are not shown.
 
@@ -27,7 +27,7 @@ pub(crate) const RESERVED: &str = ".meridian/";
 const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 const PAGE_KEYS: usize = 1000;
 
-/// A bucket, or what is below a prefix of it.
+/// A bucket, or the keys below a prefix of it.
 #[derive(Clone)]
 pub struct FileTree {
     client: Client,
@@ -35,7 +35,7 @@ pub struct FileTree {
     /// Empty, or ends with a slash.
     root: Arc<str>,
     owner: Owner,
-    /// Its keys belong to this layer.
+    /// Whether the keys of this tree belong to this layer.
     is_reserved: bool,
 }
 
@@ -43,9 +43,9 @@ pub struct FileTree {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
     pub attributes: FileAttributes,
-    /// Bytes; 0 of a directory.
+    /// Bytes; 0 for a directory.
     pub size: u64,
-    /// Of a file.
+    /// The ETag of a file.
     pub etag: String,
 }
 
@@ -114,7 +114,7 @@ impl FileTree {
         file.map(|head| self.file(head))
     }
 
-    /// What is in a directory, in the order of the names' bytes.
+    /// The entries of a directory, in the byte order of their names.
     ///
     /// # Errors
     /// `NotFound`, `NotDirectory`.
@@ -169,7 +169,7 @@ impl FileTree {
     }
 
     /// # Errors
-    /// `Exists`, `NotFound` without its parent.
+    /// `Exists`; `NotFound` if the parent does not exist.
     pub async fn make_directory(&self, path: &str, attributes: &FileAttributes) -> Result<(), FileError> {
         match self.find(path).await {
             Ok(_) => Err(FileError::Exists),
@@ -218,7 +218,8 @@ impl FileTree {
     /// replaced.
     ///
     /// # Errors
-    /// `NotFound`, `Exists`, `IsDirectory`, `NotDirectory`, `NotEmpty`. A directory may be renamed in part.
+    /// `NotFound`, `Exists`, `IsDirectory`, `NotDirectory`, `NotEmpty`. After an error, a directory may be partly
+    /// renamed.
     pub async fn rename(&self, from: &str, to: &str, is_new: bool) -> Result<(), FileError> {
         if from == to {
             return Ok(());
@@ -316,7 +317,7 @@ impl FileTree {
         let prefix = if path.is_empty() { self.root.to_string() } else { format!("{}/", self.key(path)?) };
         let mut count = 0;
         loop {
-            // Always the first page: what was changed is no longer there.
+            // Always list the first page, because the keys that were changed no longer exist.
             let Page { objects, .. } = self.client.list(&self.bucket, &prefix, false, None, PAGE_KEYS).await?;
             if objects.is_empty() {
                 return Ok(count);
@@ -330,10 +331,11 @@ impl FileTree {
         }
     }
 
-    /// Before a file leaves a directory: without its last file, one that has no object of its own would disappear.
+    /// Call before a file leaves a directory. A directory without an object of its own would disappear with its last
+    /// file.
     ///
     /// # Errors
-    /// Those of requests.
+    /// The errors of S3 requests.
     pub async fn keep_parent(&self, path: &str) -> Result<(), FileError> {
         let Some((parent, _)) = path.rsplit_once('/').filter(|_| !self.is_reserved) else { return Ok(()) };
         if self.marker(parent).await?.is_some() {
@@ -341,7 +343,7 @@ impl FileTree {
         }
         let attributes = FileAttributes::of(&[], true, self.owner, self.client.now_ns());
         match self.put_marker(parent, &attributes, true).await {
-            Err(FileError::Exists) => Ok(()), // by now
+            Err(FileError::Exists) => Ok(()), // created meanwhile
             stored => stored,
         }
     }

@@ -17,7 +17,7 @@ pub struct WriteBuffer(Arc<Mutex<Shared>>);
 
 struct Shared {
     budget: WriteBudget,
-    /// Those that wait, to be woken.
+    /// The waiting requests, with the senders that wake them.
     waiting: BTreeMap<BudgetId, oneshot::Sender<()>>,
 }
 
@@ -78,7 +78,7 @@ impl Drop for Reservation {
         shared.waiting.remove(&self.id);
         for granted in shared.budget.release(self.id) {
             if let Some(waiting) = shared.waiting.remove(&granted) {
-                // A receiver that is gone withdraws its grant when its reservation is dropped.
+                // If the receiver no longer exists, the grant is withdrawn when its reservation is dropped.
                 let _ = waiting.send(());
             }
         }

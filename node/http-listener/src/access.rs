@@ -61,7 +61,7 @@ pub(crate) struct AccessRecord {
     /// Whether the response was sent completely.
     pub whole: bool,
     pub user_agent: Option<String>,
-    /// Of a request that is traced, here or by its client.
+    /// Set if the request is traced, here or by its client.
     pub trace_id: Option<String>,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Invariants: a key without a running request has no entry, so the table is never longer than the number of running
 //! requests; a place is released exactly once, with its permit. Places are taken after the signature was verified, so
-//! no client can use up another one's.
+//! no client can use up another client's places.
 
 use std::collections::HashMap;
 use std::sync::Arc;

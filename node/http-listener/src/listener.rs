@@ -42,8 +42,8 @@ use crate::tls::ClientTls;
 
 /// The pause after a failed accept (out of descriptors), to avoid a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A connection, or an HTTP/2 stream, that buffers so many bytes takes no further piece of a body. A slow client would
-/// otherwise hold several pieces.
+/// A connection, or an HTTP/2 stream, that buffers this many bytes accepts no further piece of a body. A slow client
+/// would otherwise hold several pieces.
 const BUFFER_SIZE_MAX: usize = 2 * HEAD_SIZE_MAX;
 /// HTTP/2: flow-control windows that keep a long link busy, and pings that detect dead peers.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -169,7 +169,8 @@ impl Listener {
                         add_one(&counts.connections_refused);
                         tracing::warn!(port = name, "a connection past the limit was refused");
                         if !tls {
-                            // It fits an empty socket buffer; waiting for it would need another queue.
+                            // The refusal fits into an empty socket buffer. Waiting for the write would need another
+                            // queue.
                             let _ = stream.try_write(refusal);
                         }
                     }

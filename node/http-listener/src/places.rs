@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 const REQUESTS_MAX: usize = 1024;
 /// The most bytes of their bodies. The largest document that an anonymous client may send fits (`xml_body_size_max`).
 const REQUESTS_SIZE_MAX: usize = 8 << 20;
-/// How long a body may take that has to be read before its sender is authenticated.
+/// The time limit for a body that must be read before its sender is authenticated.
 pub const UNAUTHENTICATED_BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy)]

@@ -26,7 +26,7 @@ use crate::head_guard::Stall;
 use crate::listener::Listener;
 use crate::peer::Peer;
 
-/// Several smaller pieces of a response may wait at a time.
+/// Pieces of a response below this size may wait to be sent several at a time.
 const UNSENT_SIZE_MIN: usize = 16 << 10;
 
 /// Generates ids that are unique in this process and hard to predict.
@@ -47,7 +47,7 @@ impl RequestIds {
     }
 }
 
-/// What a gateway knows about a request; passed with the response, in its extensions.
+/// A gateway's information about a request. It is passed with the response, in its extensions.
 #[derive(Clone, Default)]
 pub struct AccessNote {
     /// The id in the response.
@@ -58,7 +58,7 @@ pub struct AccessNote {
     pub bucket: Option<String>,
     pub key: Option<String>,
     pub error_code: Option<String>,
-    /// Of a request that is traced, here or by its client: 32 hex digits.
+    /// 32 hex digits. Set if the request is traced, here or by its client.
     pub trace_id: Option<String>,
     /// Released once the response's body has ended, such as a place among the running requests.
     pub held: Option<Arc<dyn Any + Send + Sync>>,

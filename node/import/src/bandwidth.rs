@@ -8,9 +8,9 @@ use tokio::time::Instant;
 /// A budget of bytes per second.
 #[derive(Debug)]
 pub struct Bandwidth {
-    /// 0: any number.
+    /// 0: no limit.
     bytes_per_second: u64,
-    /// When what was taken so far has passed.
+    /// The time at which all bytes reserved so far have been transferred at this rate.
     free_at: Mutex<Option<Instant>>,
 }
 
@@ -19,7 +19,7 @@ impl Bandwidth {
         Self { bytes_per_second, free_at: Mutex::new(None) }
     }
 
-    /// Waits until `bytes` may have passed.
+    /// Waits until the rate limit allows `bytes` more.
     pub async fn take(&self, bytes: usize) {
         let Some(until) = self.reserve(Instant::now(), bytes) else { return };
         tokio::time::sleep_until(until).await;

@@ -1,7 +1,7 @@
 //! Performs the steps of an import for one bucket: reads a version at the source, verifies it and stores it here.
 //!
-//! Invariants: bytes that differ from a checksum of the source are never stored; what may be the answer of a broken
-//! source is asked for again before anything is removed.
+//! Invariants: bytes that do not match a checksum of the source are never stored; a response that may come from a
+//! broken source is confirmed by another request before anything is removed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
 use crate::source::{Source, SourceError};
 use crate::verified::{Expected, verified};
 
-/// Versions of one page here (S3).
+/// Maximum number of versions on one page of a local listing (S3).
 const PAGE_MAX: usize = 1000;
 /// Versions of one page when only one key is of interest.
 const PAGE_OF_KEY: usize = 50;
@@ -33,16 +33,16 @@ const WRITE_BACK_SIZE_MAX: u64 = 5 << 30;
 
 /// What the source returns for a version.
 enum Opened {
-    /// With whether its bytes are verified, which is known after the last one.
+    /// The body, and whether its bytes are verified. That is known only after the last byte.
     Body(Box<ImportedBody>, Arc<AtomicBool>),
     Gone,
-    /// This import has written it there.
+    /// This import wrote the version to the source.
     WrittenBack,
 }
 
 /// Copies between a bucket and its source.
 pub struct Copier {
-    /// Without what is only at the source.
+    /// Local objects only, without those that exist only at the source.
     pub objects: Objects,
     pub source: Arc<Source>,
     pub bucket: Arc<BucketRow>,
@@ -50,7 +50,7 @@ pub struct Copier {
     pub import: String,
 }
 
-/// Why a step has not ended.
+/// Why a step did not complete.
 #[derive(Debug, thiserror::Error)]
 enum CopyError {
     #[error(transparent)]
@@ -82,7 +82,7 @@ impl Copier {
         })
     }
 
-    /// Brings one version of a key, or its current one, for a client that needs it now.
+    /// Imports one version of a key, or its current version, for a client that needs it now.
     ///
     /// # Errors
     /// `BadDigest` for damaged bytes; `Unavailable` with the reason, also for a version that exists and can't be
@@ -96,7 +96,7 @@ impl Copier {
             Some("null") => source.iter().find(|version| version.id.is_none()),
             Some(id) => source.iter().find(|version| version.id.as_deref() == Some(id)),
         };
-        // Passes bring the others, and remove what is gone, within their limit.
+        // Passes import the other versions and remove deleted ones, within their limit.
         for step in reconcile(&source, &here, false) {
             let Step::Import { source, slot } = step else { continue };
             if Some(&source) != wanted {
@@ -114,7 +114,7 @@ impl Copier {
 
     async fn import(&self, key: &ObjectKey, version: &SourceVersion, slot: ImportedSlot) -> Result<Done, CopyError> {
         match self.import_with(key, version, slot, false).await {
-            // The parts were not as equal as the first two.
+            // Not all parts had the size of the first two.
             Err(CopyError::Here(ObjectError::BadDigest)) if version.is_in_parts() => {
                 self.import_with(key, version, slot, true).await
             }
@@ -213,7 +213,7 @@ impl Copier {
         Ok(attributes)
     }
 
-    /// Removes a version that the source does not show even when it is asked for this key alone.
+    /// Removes a version that the source does not list even in a request for this key alone.
     async fn remove(&self, key: &ObjectKey, version: VersionId) -> Result<Done, CopyError> {
         let versions = self.source.versions_of(key.as_str()).await?;
         let here = self.here_of(key.as_str()).await?;
@@ -231,8 +231,8 @@ impl Copier {
         }
     }
 
-    /// Writes the current object to the source. Unless it is newer than what is there, that must be an earlier version
-    /// from here.
+    /// Writes the current object to the source. Unless it is newer than the source's object, the source's object must
+    /// be an earlier version from here.
     async fn write_back(&self, key: &ObjectKey, is_newer: bool) -> Result<Done, CopyError> {
         let request = GetRequest {
             bucket: self.bucket.name.clone(),
@@ -276,7 +276,7 @@ impl Copier {
         Ok(Done::WrittenBack)
     }
 
-    /// The stamp of the object that this import has written to the source last, if it is still the current one there.
+    /// The stamp of the object that this import last wrote to the source, if that object is still current there.
     async fn written_last(&self, key: &ObjectKey) -> Result<Option<String>, SourceError> {
         match self.source.head(key.as_str(), None).await {
             Ok(head) => Ok(self.written_there(key, &head).map(str::to_owned)),
@@ -290,8 +290,8 @@ impl Copier {
         head.written_back.as_deref()?.strip_prefix(&*self.mark(key))
     }
 
-    /// With a stamp, the metadata of an object that this import writes to the source. A copy of it under another key is
-    /// an object of a client, and so is everything that an earlier import has written back.
+    /// This mark and a stamp form the metadata of an object that this import writes to the source. A copy of the object
+    /// under another key counts as a client's object, and so does everything that an earlier import wrote back.
     fn mark(&self, key: &ObjectKey) -> String {
         let mut hasher = Hasher::new(ChecksumAlgorithm::Md5);
         hasher.update(format!("{}\n{}\n{key}", self.import, self.bucket.name).as_bytes());
@@ -307,7 +307,7 @@ impl Copier {
         Ok(found)
     }
 
-    /// Visits the keys here behind `after` and up to `through`, in their order.
+    /// Visits the keys here after `after` and up to `through`, in their order.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -332,7 +332,7 @@ impl Copier {
         }
     }
 
-    /// Visits keys with all of their versions, until one is not due.
+    /// Visits keys with all of their versions, until `is_due` rejects a key.
     async fn visit(
         &self,
         mut request: ListVersionsRequest,
@@ -387,7 +387,7 @@ pub fn part_sizes(sizes: &[u64]) -> Vec<PartSize> {
     numbered.map(|(size, number)| PartSize { number, size: *size, checksum: None }).collect()
 }
 
-/// The finish of bytes whose parts are only guessed: a mismatch shows that the guess was wrong, not the bytes.
+/// The finish for a body whose part sizes are only guessed. A mismatch means that the guess was wrong, not the bytes.
 fn lenient(finish: BodyFinish, is_checked: Arc<AtomicBool>) -> BodyFinish {
     Box::new(move || match finish() {
         Err(ObjectError::BadDigest) => {

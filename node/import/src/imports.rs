@@ -1,10 +1,10 @@
-//! The imports of a cluster as one node sees them, and reads of what has not arrived.
+//! The imports of a cluster as one node sees them, and reads of objects that are not imported yet.
 //!
-//! Every node of every datacenter has one handle. Which buckets are imported, and from where, it learns from their
-//! rows.
+//! Every node of every datacenter has one handle. It learns from the bucket rows which buckets are imported, and from
+//! where.
 //!
-//! Invariants: a source that does not respond delays a read once, and is then left alone for `DOWN_FOR`; what clients
-//! wrote here is never looked for at the source (import-yields).
+//! Invariants: a source that does not respond delays a read once, and is then not contacted for `DOWN_FOR`; objects
+//! that clients wrote here are never looked up at the source (import-yields).
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -30,13 +30,13 @@ use crate::parts::{Certainty, parts_of};
 use crate::reconcile::{SourceVersion, slots};
 use crate::source::{Source, SourceError};
 
-/// The largest object that a read waits for. Larger ones are passed on.
+/// The largest object that a read waits for. Larger ones are streamed from the source.
 const WAIT_SIZE_MAX: u64 = 8 << 20;
 /// How long a read waits for the source if it can also return something older.
 const LOOK_WAIT: Duration = Duration::from_secs(3);
-/// How long a read waits until an object has arrived. Then its bytes are passed on.
+/// How long a read waits for an object to be imported. After that, its bytes are streamed from the source.
 const BRING_WAIT: Duration = Duration::from_secs(5);
-/// How long a source is left alone after it did not respond.
+/// How long a source is not contacted after it failed to respond.
 const DOWN_FOR: Duration = Duration::from_secs(5);
 /// The most objects that reads import at a time on this node.
 const READS_IMPORTING_MAX: usize = 64;
@@ -46,7 +46,7 @@ const OTHER_ORDER: &str =
 
 /// A bucket with its source.
 pub(crate) struct Linked {
-    /// The text that it was made from.
+    /// The document that this value was parsed from.
     document: String,
     pub(crate) link: ImportLink,
     pub(crate) source: Arc<Source>,
@@ -63,7 +63,7 @@ pub struct Imports {
 }
 
 impl Imports {
-    /// Also lets reads of these objects look at old stores.
+    /// Also enables reads through `objects` to query the import sources.
     pub fn new(objects: &Objects) -> Arc<Self> {
         let imports = Arc::new(Self {
             objects: objects.here_only(),
@@ -108,7 +108,7 @@ impl Imports {
     }
 }
 
-/// How far the import of a bucket is.
+/// The progress of a bucket's import.
 pub(crate) fn progress_of(bucket: &BucketRow) -> Option<ImportProgress> {
     serde_json::from_str(bucket.settings.document(DocumentKind::ImportProgress)?).ok()
 }
@@ -140,7 +140,7 @@ impl Linked {
     }
 }
 
-/// Whether the source has something other than what was imported. Heads know only seconds.
+/// Whether the source's object differs from the imported one. Times in heads have a resolution of one second.
 fn differs(here: &Here, head: &ObjectHead) -> bool {
     match here {
         Here::Written => false,
@@ -189,13 +189,13 @@ impl OldBytes for OldBody {
 
 /// An object of the source that is not here.
 struct Found {
-    /// As requests to the source name it; `None`: the current one.
+    /// The version id for requests to the source; `None`: the current version.
     id: Option<String>,
     head: ObjectHead,
 }
 
 impl Imports {
-    /// Looks for something at the source that is newer than `here`.
+    /// Looks for a version at the source that is newer than `here`.
     async fn find(
         &self,
         linked: &Linked,
@@ -211,7 +211,7 @@ impl Imports {
                 None => Some(None),
                 Some(VersionName::Original(id)) => Some(Some(id.clone())),
                 Some(VersionName::Own(VersionId::Null)) => Some(source.null_id().await?.map(str::to_owned)),
-                // A version whose own id can't be kept is named by its place.
+                // A version whose own id can't be kept is identified by its slot.
                 Some(VersionName::Own(id)) => {
                     let versions = source.versions_of(key.as_str()).await?;
                     let mut slots = versions.iter().zip(slots(&versions, &[]));
@@ -249,8 +249,8 @@ impl Imports {
     ) -> Result<Option<ObjectHead>, ObjectError> {
         match linked.ask(wait, linked.source.head(key.as_str(), id)).await {
             Ok(head) => Ok(Some(head).filter(|head| differs(here, head))),
-            // Passes remove what is gone at the source, and bring delete markers. A response to HEAD does not tell
-            // whether the object or the whole bucket is missing.
+            // Passes remove versions that were deleted at the source, and import delete markers. A response to HEAD
+            // does not show whether the object or the whole bucket is missing.
             Err(error) if error.is_missing() || error.is_delete_marker() => {
                 if *here == Here::Nothing && !linked.ask(wait, linked.source.has_bucket()).await.map_err(unavailable)? {
                     return Err(unavailable("it has no such bucket any more"));
@@ -289,7 +289,7 @@ impl OldStore for Imports {
             if whole {
                 return brought.await.map(|()| There::Arrived).map_err(is_damaged);
             }
-            // The source may be slow, or another datacenter is the home of the bucket and takes its writes.
+            // The source may be slow, or another datacenter is the home of the bucket and accepts its writes.
             match tokio::time::timeout(BRING_WAIT, brought).await {
                 Ok(Ok(())) => return Ok(There::Arrived),
                 Ok(Err(error @ ObjectError::BadDigest)) => return Err(is_damaged(error)),
@@ -377,7 +377,8 @@ struct VersionsThere {
     next: Option<String>,
 }
 
-/// What is here is complete enough once a whole pass has ended. Before that, a page without the source would miss keys.
+/// The local data is complete enough once a whole pass has ended. Before that, a page without the source would miss
+/// keys.
 fn without_source<T>(bucket: &BucketRow, error: SourceError) -> Result<Option<T>, ObjectError> {
     match progress_of(bucket).is_some_and(|progress| progress.complete_ms > 0) {
         true => {
@@ -404,7 +405,7 @@ fn versions_page(request: &ListVersionsRequest, there: VersionsThere) -> Version
         let is_continued = request.after_version.is_some() && request.after_key.as_ref() == Some(&text);
         let after = match &request.after_version {
             Some(VersionName::Own(VersionId::Stamp(place))) => Some(*place),
-            // It is only at the source.
+            // The version exists only at the source.
             Some(name) => found.iter().position(|version| is_called(version, name)).map(|at| places[at]),
             None => None,
         };
@@ -422,7 +423,7 @@ fn versions_page(request: &ListVersionsRequest, there: VersionsThere) -> Version
     VersionsPage { versions, common_prefixes, truncated: next.is_some(), next_key: next, next_version: None }
 }
 
-/// The place among the versions of its key that a version has here.
+/// The position that a version has here among the versions of its key.
 fn place_of((version, slot): (&SourceVersion, ImportedSlot)) -> Stamp {
     match slot.version_id(version.modified_ms) {
         VersionId::Stamp(place) => place,
@@ -474,7 +475,7 @@ fn info_of(bucket: &BucketRow, key: &ObjectKey, head: ObjectHead, tags: Vec<(Str
     };
     let name = match &head.version_id {
         None => Some(VersionName::Own(id)),
-        // One that can't be kept gets its own id here when it arrives.
+        // A version whose id can't be kept gets a new id when it is imported.
         Some(id) => ImportedVersion::kept_id(id).map(VersionName::Original),
     };
     ObjectInfo {

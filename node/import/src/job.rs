@@ -2,12 +2,12 @@
 //! finds nothing new.
 //!
 //! `step(now, event) → effects`, without clock and I/O; `worker` performs the effects and returns their results as
-//! events. The saved progress is all that a restart needs: the machine continues behind the last finished key.
+//! events. The saved progress is all that a restart needs: the machine continues after the last finished key.
 //!
-//! Invariants: a page is finished only when all of its steps have ended, and saved before it is skipped after a
-//! restart; a pass with errors never ends an import; an object is removed only within `REMOVALS_MAX`, because an empty
-//! source may also be a broken one, and once that was exceeded, only after an operator's decision; there is always one
-//! effect that returns an event, except when the machine has ended.
+//! Invariants: a page is finished only when all of its steps have ended, and a restart skips it only if that was saved;
+//! a pass with errors never ends an import; there is always one effect that returns an event, except when the machine
+//! has ended. Objects are removed only up to `REMOVALS_MAX`, because an empty source may also be a broken one. Once
+//! that limit was exceeded, they are removed only after an operator's decision.
 
 use crate::link::{Amount, ImportLink, ImportProgress};
 use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
@@ -16,15 +16,15 @@ use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
 const PAUSE_MS_MIN: u64 = 5_000;
 const PAUSE_MS_MAX: u64 = 600_000;
 const PAUSE_SHARE: u64 = 4;
-/// The pause after a failed page doubles from the first to the second.
+/// The pause after a failed page doubles from the minimum up to the maximum.
 const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 60_000;
-/// How often the machine looks at its link while it waits.
+/// How often the machine checks its link while it waits.
 const LOOK_MS: u64 = 1_000;
 /// The progress is saved after a page if it is older than this.
 const SAVE_MS: u64 = 5_000;
-/// Removals of one pass that need no confirmation by an operator: this number, or this percentage of all versions. None
-/// if the source shows nothing at all.
+/// How many removals of one pass need no confirmation by an operator: this number, or this percentage of all versions.
+/// If the source lists nothing at all, every removal needs confirmation.
 const REMOVALS_MAX: u64 = 20;
 const REMOVALS_PERCENT_MAX: u64 = 10;
 
@@ -42,25 +42,25 @@ pub struct Page {
     pub keys: Vec<KeyState>,
     /// The last key of the page; `None`: it is the last page.
     pub next: Option<String>,
-    /// Further keys follow behind this one that only are here, and belong to the page.
+    /// After this key, more keys follow that exist only here and belong to the page.
     pub here_next: Option<String>,
 }
 
 /// The result of one step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
-    /// `is_verified`: the source says a checksum of the bytes, and they match it.
+    /// `is_verified`: the source reports a checksum of the bytes, and they match it.
     Imported {
         bytes: u64,
         is_verified: bool,
     },
-    /// Not imported: a client had changed it, or it was there already.
+    /// Not imported: a client had changed the version, or it already existed here.
     Kept,
-    /// Neither removed nor written back, because it has changed.
+    /// Neither removed nor written back, because the version has changed.
     Unneeded,
     Removed,
     WrittenBack,
-    /// It can't be imported, now or later, and does not keep the import from ending.
+    /// The version can't be imported, now or later. It does not keep the import from ending.
     Skipped {
         reason: String,
     },
@@ -69,7 +69,7 @@ pub enum Done {
     },
 }
 
-/// What has happened.
+/// An input of the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The first event, or the end of `Effect::Wait`.
@@ -82,19 +82,19 @@ pub enum Event {
         done: Done,
     },
     Saved,
-    /// The link is removed everywhere, and so are the delete markers that the import needed.
+    /// The link has been removed everywhere, and so have the delete markers that the import needed.
     Cleaned,
 }
 
-/// What to do.
+/// An action for the worker to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Return `Woke` at this time.
     Wait { until_ms: u64 },
-    /// List the source behind this key, and what is here in the same range. With `here_after`, only the keys behind it
-    /// that only are here: a page of the source may have any number of them.
+    /// List the source after this key, and the local keys in the same range. With `here_after`, list only the later
+    /// keys that exist only here. A page of the source may span any number of such keys.
     List { after: Option<String>, here_after: Option<String> },
-    /// Perform these steps, several at a time; those of one key in their order.
+    /// Perform these steps, several at a time. The steps of one key run in order.
     Perform { key: String, steps: Vec<Step> },
     /// Store the progress.
     Save,
@@ -116,17 +116,17 @@ struct PageEnd {
 /// What the machine waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
-    /// For the time to begin a pass, or to go on with one.
+    /// Waits for the time to begin or resume a pass.
     Waiting {
         until_ms: u64,
     },
     Listing,
-    /// For the steps of a page.
+    /// Waits for the steps of a page.
     Performing {
         left: usize,
         end: PageEnd,
     },
-    /// Before the next page, or the next pass.
+    /// Waits for a save before the next page or the next pass.
     Saving,
     Cleaning,
     Ended,
@@ -156,7 +156,7 @@ impl Job {
         &self.progress
     }
 
-    /// `link` is the current one; `None` when it was removed.
+    /// `link` is the current link; `None` if it was removed.
     pub fn step(&mut self, now_ms: u64, link: Option<&ImportLink>, event: Event) -> Vec<Effect> {
         match (std::mem::replace(&mut self.state, State::Ended), event) {
             (State::Waiting { until_ms }, Event::Woke) => self.wake(now_ms, link, until_ms),
@@ -186,10 +186,10 @@ impl Job {
         }
     }
 
-    /// Goes on with a pass, begins one, or waits.
+    /// Resumes a pass, begins one, or waits.
     fn wake(&mut self, now_ms: u64, link: Option<&ImportLink>, until_ms: u64) -> Vec<Effect> {
         let Some(link) = link else {
-            // It was removed by an operator, or by this machine before a restart.
+            // The link was removed by an operator, or by this machine before a restart.
             return self.clean(now_ms);
         };
         // An operator may have changed the link in the moment in which it was removed.
@@ -250,7 +250,7 @@ impl Job {
         effects
     }
 
-    /// Counts a removal, and decides whether it is one too many.
+    /// Counts a removal, and decides whether it exceeds the limit.
     fn may_remove(&mut self, link: &ImportLink, shows_any: bool) -> bool {
         let known = self.progress.total.versions.max(self.progress.seen.versions);
         let removals_max = REMOVALS_MAX.max(known * REMOVALS_PERCENT_MAX / 100);
@@ -340,7 +340,7 @@ impl Job {
         Effect::Save
     }
 
-    /// A page of large objects takes hours, and the status must move meanwhile.
+    /// A page of large objects takes hours, and the status must show progress in the meantime.
     fn show(&mut self, now_ms: u64) -> Option<Effect> {
         if now_ms < self.progress.saved_ms.max(self.progress.began_ms) + SAVE_MS {
             return None;

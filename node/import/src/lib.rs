@@ -14,11 +14,11 @@
 //! minio      users, groups, policies and quotas from the files that MinIO exports
 //! ```
 //!
-//! It owns no durable format besides the two documents in `link`; how rows with imported versions are stored and merged
-//! is decided in `meridian-index` (import-yields).
+//! This crate owns no durable format besides the two documents in `link`. `meridian-index` defines how rows with
+//! imported versions are stored and merged (import-yields).
 //!
-//! Invariants: what clients write or delete here is never changed by an import; every imported byte was compared with
-//! the checksum that the source has for it, if it has one.
+//! Invariants: an import never overrides a client's write or delete here; every imported byte was compared with the
+//! checksum that the source has for it, if it has one.
 
 mod bandwidth;
 mod copier;

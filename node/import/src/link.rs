@@ -1,6 +1,6 @@
-//! What is stored about an import: for each bucket a link to its source, which operators change, and the progress,
-//! which the importing node writes. Both are documents of the bucket's row in the catalog, so every datacenter has
-//! them.
+//! The stored state of an import. Each bucket has a link to its source, which operators change, and a progress
+//! document, which the importing node writes. Both are documents of the bucket's row in the catalog, so every
+//! datacenter has them.
 //!
 //! Invariants: the importing node changes the link only when it removes it at the end; unknown fields are ignored, and
 //! new ones have defaults, so that releases can read each other's documents.
@@ -23,14 +23,14 @@ pub struct ImportLink {
     pub access_key: String,
     /// The bucket's name at the source.
     pub bucket: String,
-    /// The authority of an `https` endpoint; `None`: those of the nodes' machines.
+    /// The CA of an `https` endpoint; `None`: the system CAs of the nodes' machines.
     #[serde(default)]
     pub ca_pem: Option<String>,
-    /// The datacenter that copies. Every datacenter reads from the source what has not arrived.
+    /// The datacenter that copies. Every datacenter reads objects that are not imported yet from the source.
     pub datacenter: DatacenterId,
-    /// When it began, since 1970.
+    /// When the import began, since 1970.
     pub started_ms: u64,
-    /// The most bytes per second that are copied for this bucket; 0: any number.
+    /// The most bytes per second that are copied for this bucket; 0: no limit.
     #[serde(default)]
     pub bytes_per_second: u64,
     /// Objects that clients write here are written to the source, too.
@@ -41,13 +41,13 @@ pub struct ImportLink {
     /// Clients no longer use the source: the import ends when a pass finds nothing new.
     #[serde(default)]
     pub cut_over: bool,
-    /// Passes up to this number remove what is gone at the source however much it is.
+    /// Passes up to this number remove all versions that were deleted at the source, without a limit.
     #[serde(default)]
     pub deletes_accepted: u64,
-    /// A pass with this number is to begin without waiting; for `verify`.
+    /// The pass with this number begins without a pause. Used by `verify`.
     #[serde(default)]
     pub pass_wanted: u64,
-    /// What a listing of the source counted before the import began.
+    /// The totals of a listing of the source before the import began.
     #[serde(default)]
     pub expected: Amount,
 }
@@ -96,7 +96,7 @@ pub struct ImportFailure {
     pub reason: String,
 }
 
-/// How far the import of a bucket is.
+/// The progress of a bucket's import.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImportProgress {
@@ -106,30 +106,31 @@ pub struct ImportProgress {
     pub began_ms: u64,
     /// The last key that the running pass has finished.
     pub after: Option<String>,
-    /// Of the keys behind it that only are here, the last one that the running pass has finished.
+    /// The last finished key among the keys after `after` that exist only here.
     pub here_after: Option<String>,
-    /// What the running pass has seen at the source, and how much of it was here.
+    /// The amount that the running pass has seen at the source, and how much of it was here.
     pub seen: Amount,
     pub here: Amount,
-    /// What has arrived of the page that is being copied. It is only shown: a restart lists that page again.
+    /// The imported amount of the page that is being copied. Only for display: a restart lists that page again.
     pub in_page: Amount,
-    /// What the last complete pass saw.
+    /// The amount that the last complete pass saw.
     pub total: Amount,
     /// Versions stored, removed and written back since the import began.
     pub imported: Amount,
-    /// Objects among them for which the source says no checksum: only their length was compared.
+    /// Objects among those imported for which the source reports no checksum: only their length was compared.
     pub unverified: u64,
     pub removed: u64,
     pub written_back: u64,
-    /// What the running pass has changed, and what the last complete one did.
+    /// The number of changes by the running pass, and by the last complete pass.
     pub changes: u64,
     pub last_changes: u64,
-    /// Versions that are gone at the source: those that the running pass removes, and those that it keeps, because
+    /// Versions that were deleted at the source: those that the running pass removes, and those that it keeps because
     /// there are too many.
     pub removals: u64,
     pub held_removals: u64,
-    /// The pass before kept versions for this reason. Until all of them are back, or an operator has accepted the
-    /// removals, none is removed: otherwise a damaged source would empty the bucket in several passes.
+    /// The previous pass kept versions because there were too many removals. No version is removed until all of them
+    /// are back at the source, or an operator has accepted the removals. Otherwise a damaged source would empty the
+    /// bucket over several passes.
     pub holds_removals: bool,
     /// Failures of the running pass, and of the last complete one.
     pub errors: u64,
@@ -150,7 +151,7 @@ pub struct ImportProgress {
     pub finished: bool,
     /// When this was written, since 1970.
     pub saved_ms: u64,
-    /// Bytes per second since the document before.
+    /// Bytes per second since the previous progress document.
     pub rate: u64,
     /// The name of the import and the datacenter that copies, which are needed after the link is gone.
     pub name: String,

@@ -1,8 +1,8 @@
 //! Pages of the source for listings by clients: always in the order of bytes, with common prefixes as S3 defines them.
 //!
-//! Sources differ: MinIO and SeaweedFS do not continue behind a common prefix of another delimiter than `/`, Garage
-//! lists the prefix again after which a page is to begin, and SeaweedFS lists directories before their neighbours (`b/1`
-//! before `b-1`). Only what all of them do right is used.
+//! Sources differ. MinIO and SeaweedFS do not continue after a common prefix with a delimiter other than `/`. Garage
+//! repeats the prefix after which a page should begin. SeaweedFS lists directories before their neighbours (`b/1`
+//! before `b-1`). This module uses only behaviour that all of them implement correctly.
 
 use meridian_object::ListRequest;
 
@@ -11,13 +11,13 @@ use crate::source::{CurrentPage, Selection, Source, SourceError};
 
 /// The only delimiter that every source understands.
 const DIRECTORY: &str = "/";
-/// Above all that follows a prefix.
+/// Sorts after any text that can follow a prefix.
 const LAST: char = char::MAX;
-/// Pages that are read and sorted if the order of the source is another one.
+/// Maximum number of pages that are read and sorted if the source does not list in byte order.
 const SORTED_PAGES_MAX: usize = 20;
 const PAGE_MAX: usize = 1000;
 
-/// Current objects and common prefixes behind a request's start, in the order of bytes.
+/// Current objects and common prefixes after a request's start, in the order of bytes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listed {
     pub objects: Vec<(String, SourceVersion)>,
@@ -33,7 +33,7 @@ pub fn common_prefix<'k>(prefix: &str, delimiter: Option<&str>, key: &'k str) ->
     Some(&key[..prefix.len() + end + delimiter.len()])
 }
 
-/// Where the source continues after `after`: behind everything under a common prefix that was listed.
+/// Where the source continues after `after`. All keys under a common prefix that was listed are skipped.
 pub fn start_after(prefix: &str, delimiter: Option<&str>, after: Option<&str>) -> Option<String> {
     let after = after.filter(|after| !after.is_empty())?;
     Some(match common_prefix(prefix, delimiter, after) {

@@ -5,7 +5,8 @@
 //!
 //! Access keys that belong to the root user, or that have a policy of their own, become users.
 //!
-//! Invariants: no user gets more rights than before: what can't be expressed is left out, and named in `left_out`.
+//! Invariants: no user gets more rights than before. Anything that can't be expressed is omitted and listed in
+//! `left_out`.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ const DIRECTORY: &str = "iam-assets/";
 const KNOWN_ACTIONS: [&str; 2] = ["s3:", "sts:"];
 /// The policy of access keys that have all rights of the root user.
 const ROOT_POLICY: &str = "minio-root";
-/// Claims of an access key of a local user or of the root user. Those of other directories have more.
+/// Claims of an access key of a local user or of the root user. Keys from other user directories have more claims.
 const LOCAL_CLAIMS: [&str; 5] = ["accessKey", "parent", "sa-policy", "sessionPolicy", "sessionPolicy-extracted"];
 
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +42,7 @@ pub enum MinioError {
 pub struct MinioIam {
     pub users: Vec<MinioUser>,
     pub groups: Vec<MinioGroup>,
-    /// Only those that a user or group has, by name.
+    /// The policies that a user or group has, by name.
     pub policies: BTreeMap<String, String>,
     /// What is left out, and why.
     pub left_out: Vec<String>,
@@ -120,7 +121,7 @@ impl MinioIam {
     /// Reads the archive of `mc admin cluster iam export`.
     ///
     /// # Errors
-    /// `MinioError` for another file.
+    /// `MinioError` if the file is not such an archive.
     pub fn read(archive: &[u8]) -> Result<Self, MinioError> {
         let files = files(archive)?;
         if !files.contains_key("iam-assets/users.json") {
@@ -158,7 +159,7 @@ impl MinioIam {
         Ok(iam)
     }
 
-    /// Another access key of its parent, or a user of its own.
+    /// Adds a service account as another access key of its parent, or as a separate user.
     fn add_account(&mut self, account: ServiceAccount, all: &mut BTreeMap<String, Value>) {
         let ServiceAccount { parent, access_key, secret_key, session_policy, claims, status, expiration } = account;
         let expires = expiration.as_deref().and_then(unix_ms).is_some_and(|expires_ms| expires_ms > 0);
@@ -186,7 +187,8 @@ impl MinioIam {
         self.left_out.push(format!("access key {access_key} of {parent}: {reason}; create a user for it"));
     }
 
-    /// Whether a user may do everything with objects: then a policy of one of its keys says exactly what the key may do.
+    /// Whether a user may do everything with objects: then a policy of one of its keys says exactly what the key may
+    /// do.
     fn may_everything(&self, user: usize, all: &BTreeMap<String, Value>) -> bool {
         let user = &self.users[user];
         let groups = self.groups.iter().filter(|group| user.groups.contains(&group.name));
@@ -203,7 +205,7 @@ impl MinioIam {
         is_allowed && !is_denied
     }
 
-    /// Adds the documents that users and groups need. One without any action of S3 is dropped.
+    /// Adds the policy documents that users and groups need. A document without any S3 action is dropped.
     fn add_policies(&mut self, all: &BTreeMap<String, Value>) {
         let of_users = self.users.iter_mut().map(|user| &mut user.policies);
         for names in of_users.chain(self.groups.iter_mut().map(|group| &mut group.policies)) {
@@ -261,7 +263,7 @@ fn policy_of(document: &Value) -> Option<String> {
             *action == "*" || KNOWN_ACTIONS.iter().any(|known| action.to_ascii_lowercase().starts_with(known))
         };
         let actions: Vec<Value> = texts(&statement["Action"]).into_iter().filter(is_known).map(Value::from).collect();
-        // `NotAction` of MinIO does not exclude the same as here. Its own export refuses such policies, too.
+        // MinIO's `NotAction` excludes other actions than it would here. MinIO's own export refuses such policies, too.
         if statement.get("NotAction").is_some() {
             return None;
         }
@@ -281,7 +283,7 @@ fn policy_of(document: &Value) -> Option<String> {
 /// settings in it are also available over S3.
 ///
 /// # Errors
-/// `MinioError` for another file.
+/// `MinioError` if the file is not such an archive.
 pub fn bucket_quotas(archive: &[u8]) -> Result<BTreeMap<String, u64>, MinioError> {
     /// Newer releases of MinIO write `size`, older ones `quota`.
     #[derive(Default, Deserialize)]

@@ -29,7 +29,7 @@ pub struct ObjectHead {
     /// Without tags: the headers only say how many there are.
     pub attributes: Attributes,
     pub tag_count: u32,
-    /// Bytes; of a response with a part, only those of the part.
+    /// Bytes. In a response for one part, the size of that part.
     pub size: u64,
     /// Without quotes.
     pub etag: String,
@@ -37,11 +37,11 @@ pub struct ObjectHead {
     pub version_id: Option<String>,
     /// At most one, the fastest to verify.
     pub checksum: Option<Checksum>,
-    /// Of an object that was uploaded in parts; only if a part was requested.
+    /// The number of parts of a multipart object. Set only if a part was requested.
     pub parts: Option<u16>,
-    /// Its ETag is the MD5 of its bytes, or of those of its parts.
+    /// The ETag is the MD5 of the object's bytes, or of the MD5s of its parts.
     pub has_md5: bool,
-    /// The mark of the import that wrote it to the source, because a client had written it here. It is no metadata.
+    /// The mark of the import that wrote the object back to the source after a client wrote it here. Not user metadata.
     pub written_back: Option<String>,
 }
 
@@ -81,7 +81,7 @@ impl ObjectHead {
         };
         let modified = headers.get(LAST_MODIFIED).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         let modified = modified.and_then(|date| date.duration_since(std::time::UNIX_EPOCH).ok());
-        // Other encryptions have ETags that say nothing about the bytes.
+        // With other kinds of encryption, the ETag says nothing about the bytes.
         let encryption = amz("x-amz-server-side-encryption");
         Self {
             attributes,

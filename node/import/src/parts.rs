@@ -3,18 +3,18 @@
 use crate::source::{Source, SourceError};
 
 const MIB: u64 = 1 << 20;
-/// Part sizes that clients use, for sources that do not say them.
+/// Part sizes that clients use, for sources that do not report them.
 const USUAL_PART_SIZES: [u64; 11] =
     [5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 25 * MIB, 32 * MIB, 50 * MIB, 64 * MIB, 100 * MIB, 128 * MIB];
 
-/// How sure the sizes are.
+/// How certain the part sizes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Certainty {
-    /// The source has said each.
+    /// The source has reported the size of each part.
     Said,
-    /// The source has said the first two, and all could have the same.
+    /// The source has reported the first two sizes, and all parts could have that size.
     Inferred,
-    /// The source does not say them. A mismatch shows that the guess was wrong, not the bytes.
+    /// The source does not report part sizes. A mismatch means that the guess was wrong, not the bytes.
     Guessed,
 }
 
@@ -24,8 +24,8 @@ pub struct Parts {
     pub certainty: Certainty,
 }
 
-/// The `count` parts of an object of `size` bytes; `None` if they can't be known. With `each`, the source is asked for
-/// every part: most clients use one size for all but the last, but not all.
+/// The `count` parts of an object of `size` bytes; `None` if they can't be determined. With `each`, the size of every
+/// part is requested from the source. Most clients use one size for all parts but the last, but some do not.
 ///
 /// # Errors
 /// `Unreachable`.
@@ -38,7 +38,7 @@ pub async fn parts_of(
 ) -> Result<Option<Parts>, SourceError> {
     let size_of = async |part| match source.head_part(key, version, part).await {
         Ok(head) => Ok(Some(head.size)),
-        // Numbers may be left out, or the source does not know such requests.
+        // Part numbers may have gaps, or the source does not support such requests.
         Err(SourceError::Refused { status, .. }) if status.is_client_error() => Ok(None),
         Err(error) => Err(error),
     };

@@ -33,9 +33,9 @@ pub struct HereVersion {
     /// `None`: a delete marker.
     pub etag: Option<String>,
     pub size: u64,
-    /// No client has written or deleted it here.
+    /// No client has written or deleted this version here.
     pub is_imported: bool,
-    /// What it is called at the source, if that can be kept.
+    /// The version id at the source, if that id can be kept.
     pub id: Option<String>,
 }
 
@@ -48,19 +48,21 @@ impl HereVersion {
     }
 }
 
-/// One thing to do.
+/// One action of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     Import {
         source: SourceVersion,
         slot: ImportedSlot,
     },
-    /// The source no longer has it. To be confirmed there: a listing alone does not prove that something is gone.
+    /// The source no longer has the version. This must be confirmed at the source, because a listing alone does not
+    /// prove a deletion.
     Remove {
         version: VersionId,
     },
-    /// Writes the current object to the source. `is_newer`: than what is there. Otherwise only if that is an earlier
-    /// version which this import has written: the source dates it when it has arrived.
+    /// Writes the current object to the source. `is_newer`: the object is newer than the source's. Otherwise it is
+    /// written only if the source has an earlier version that this import wrote, because the source dates a version by
+    /// its arrival.
     WriteBack {
         size: u64,
         is_newer: bool,
@@ -72,7 +74,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// The bytes that it transfers.
+    /// The bytes that the step transfers.
     pub fn size(&self) -> u64 {
         match self {
             Step::Import { source, .. } => source.size,
@@ -89,11 +91,11 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
     let mut rank = 0;
     for (place, version) in versions.iter().enumerate().rev() {
         let Some(id) = &version.id else { continue };
-        // A source that knows only seconds, or whose clock went back, still has an order.
+        // A source that has only whole seconds, or whose clock went back, still has an order.
         let last = if before == Some(version.modified_ms) { rank } else { 0 };
         before = Some(version.modified_ms);
-        // One that is here keeps its place when older ones are removed at the source. Without an id it is known by its
-        // content: of equal ones, the oldest behind the last.
+        // An imported version keeps its slot when older ones are removed at the source. A version without an id is
+        // identified by its content. Among equal versions, the oldest one after the last rank is chosen.
         let id = ImportedVersion::kept_id(id);
         let of_time = here.iter().rev().filter(|there| there.modified_ms == version.modified_ms && there.id == id);
         let mut known = of_time.filter(|there| there.version != VersionId::Null).filter(|there| match id {
@@ -106,8 +108,8 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
     slots
 }
 
-/// What is to be done for a key; `source` and `here` are in the order of S3: the newest first. Steps are in the order
-/// in which they should begin: the oldest version first.
+/// The steps for one key. `source` and `here` are in the order of S3: the newest first. Steps are in the order in which
+/// they should begin: the oldest version first.
 pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: bool) -> Vec<Step> {
     let slots = slots(source, here);
     let written = here.first().filter(|current| !current.is_imported);

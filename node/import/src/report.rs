@@ -1,4 +1,4 @@
-//! What operators see of imports, and what they can change.
+//! The status of imports for operators, and the changes that operators can request.
 //!
 //! Invariants: field names are part of the interface; a report never contains a secret key.
 
@@ -21,20 +21,20 @@ pub struct ImportReport {
     /// The endpoint of the source; empty when the import has ended.
     pub source: String,
     pub state: ImportState,
-    /// Everything at the source that is older is here; `None` before the first complete pass.
+    /// Everything at the source that is older than this is imported; `None` before the first complete pass.
     pub behind_ms: Option<u64>,
     pub objects: u64,
     pub objects_left: u64,
     pub bytes_left: u64,
     /// Bytes per second.
     pub rate: u64,
-    /// At the present rate; `None` if it is not known.
+    /// The remaining time at the present rate; `None` if it is not known.
     pub left_ms: Option<u64>,
     /// Failures of the running passes, or of the last ones. They are tried again.
     pub errors: u64,
     /// Versions that can't be imported.
     pub skipped: u64,
-    /// Objects for which the source says no checksum.
+    /// Objects for which the source reports no checksum.
     pub unverified: u64,
     /// Clients no longer use the source.
     pub cut_over: bool,
@@ -51,9 +51,9 @@ pub enum ImportState {
     /// The first pass runs.
     #[default]
     Copying,
-    /// Everything was here at some time, and changes at the source are followed.
+    /// A pass has completed, and the import follows changes at the source.
     Following,
-    /// After the cut-over: the last changes are looked for.
+    /// After the cut-over: the import looks for the last changes.
     Ending,
     Finished,
 }
@@ -67,14 +67,14 @@ pub struct BucketReport {
     pub passes: u64,
     /// The pass that `verify` waits for.
     pub pass_wanted: u64,
-    /// What the last complete pass changed: 0 if both were equal.
+    /// The number of changes by the last complete pass; 0 if the bucket and its source were equal.
     pub last_changes: u64,
     pub last_errors: u64,
     /// Versions.
     pub imported: u64,
     pub removed: u64,
     pub written_back: u64,
-    /// Why it does not continue; empty if it does.
+    /// Why the import is blocked; empty if it is not.
     pub problem: String,
     pub failures: Vec<ImportFailure>,
 }
@@ -89,32 +89,32 @@ pub struct StartRequest {
     pub secret_key: String,
     pub ca_pem: Option<String>,
     pub buckets: Vec<StartBucket>,
-    /// For each bucket; 0: any number.
+    /// The limit for each bucket; 0: no limit.
     pub bytes_per_second: u64,
     pub write_back: bool,
 }
 
-/// A bucket of a new import. It exists here.
+/// A bucket of a new import. The bucket already exists here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartBucket {
     pub name: String,
-    /// What a listing of the source has counted.
+    /// The totals of a listing of the source.
     #[serde(default)]
     pub expected: Amount,
 }
 
-/// What an operator changes. Only what is there changes.
+/// An operator's change to an import. Only the fields that are set take effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ChangeRequest {
     pub paused: Option<bool>,
     pub cut_over: Option<bool>,
-    /// The next pass removes what is gone at the source however much it is.
+    /// The next pass removes all versions that were deleted at the source, without a limit.
     pub accept_deletes: bool,
     pub bytes_per_second: Option<u64>,
     /// A further pass begins at once.
     pub verify: bool,
-    /// The import ends at once, without the source: what has not arrived is given up.
+    /// The import ends at once, without the source. Objects that are not imported yet are abandoned.
     pub without_source: bool,
 }
 
@@ -123,17 +123,18 @@ const KNOWN_WAIT: Duration = Duration::from_secs(5);
 const KNOWN_PAUSE: Duration = Duration::from_millis(100);
 
 impl Imports {
-    /// Begins to import buckets that exist here. Repeated with another key or certificate, it changes those.
+    /// Begins to import buckets that exist here. Repeating the request with another key or certificate replaces them.
     ///
     /// # Errors
-    /// `InvalidArgument` for a bucket that is being imported, or a source that does not respond; those of `set_import`.
+    /// `InvalidArgument` for a bucket that is being imported, or a source that does not respond; the errors of
+    /// `set_import`.
     pub async fn start(&self, request: &StartRequest) -> Result<(), ObjectError> {
         let invalid = |reason: String| ObjectError::InvalidArgument { argument: "import", reason };
         if request.name.is_empty() || request.buckets.is_empty() {
             return Err(invalid("it needs a name and at least one bucket".to_owned()));
         }
-        // All are checked before the first begins. Those of the same import go on, so that a request whose response was
-        // lost can be repeated.
+        // All buckets are checked before the first one begins. Buckets of the same import continue, so that a request
+        // whose response was lost can be repeated.
         let mut new = Vec::with_capacity(request.buckets.len());
         for StartBucket { name, expected } in &request.buckets {
             let bucket = name.parse::<BucketName>().map_err(|error| invalid(format!("bucket {name}: {error}")))?;
@@ -164,7 +165,7 @@ impl Imports {
         }
         let mut begun = Vec::with_capacity(new.len());
         for (name, bucket, expected, home) in new {
-            // Only its home takes writes of a bucket.
+            // Only the home of a bucket accepts its writes.
             let datacenter = home.unwrap_or_else(|| self.objects.datacenter());
             let link = ImportLink {
                 name: request.name.clone(),
@@ -182,10 +183,10 @@ impl Imports {
             if !reached {
                 return Err(invalid(format!("{} has no bucket {name}", request.endpoint)));
             }
-            // That of an earlier import would end this one.
+            // The progress of an earlier import would end this import.
             self.objects.change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None)).await?;
             let row = self.objects.set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
-            // Without it, an import that ends before its first page would be unknown.
+            // Without a progress document, an import that ends before its first page would be unknown.
             let (name, datacenter) = (request.name.clone(), Some(datacenter));
             let progress = ImportProgress { name, datacenter, ..ImportProgress::default() };
             let text = serde_json::to_string(&progress).map_err(|error| ObjectError::Storage(error.to_string()))?;
@@ -193,7 +194,8 @@ impl Imports {
             let _is_first = self.objects.revise_document(&bucket, DocumentKind::ImportProgress, first).await?;
             begun.push(row);
         }
-        // Until a gateway knows, it does not find what has not arrived, and its deletes leave no markers.
+        // Until a gateway knows of the import, it does not find objects at the source, and its deletes leave no
+        // markers.
         let known = async {
             for row in &begun {
                 while !self.objects.knows_import_everywhere(row).await? {
@@ -212,7 +214,7 @@ impl Imports {
     /// Changes all buckets of an import.
     ///
     /// # Errors
-    /// `InvalidArgument` if there is no such import; those of `set_import`.
+    /// `InvalidArgument` if there is no such import; the errors of `set_import`.
     pub async fn change(&self, name: &str, request: &ChangeRequest) -> Result<(), ObjectError> {
         let mut is_there = false;
         for row in self.objects.list_buckets().await? {
@@ -252,7 +254,7 @@ impl Imports {
         }
     }
 
-    /// All imports by name, those that have ended too.
+    /// All imports by name, including those that have ended.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
@@ -317,7 +319,7 @@ impl ImportReport {
         let (versions, bytes) = (total.versions.max(progress.seen.versions), total.bytes.max(progress.seen.bytes));
         self.objects += versions;
         if is_running && state != ImportState::Finished {
-            // What the running pass has not seen yet was here after the last one, unless there was none.
+            // Objects that the running pass has not seen yet were imported by the previous pass, if there was one.
             let done = match progress.passes {
                 0 => Amount {
                     versions: progress.here.versions + progress.in_page.versions,

@@ -1,6 +1,6 @@
 //! The S3 client for the source of an import: one bucket at one endpoint, with signed requests and streamed bodies.
 //!
-//! It follows what AWS, MinIO, SeaweedFS and Garage respond (`docs/migrate.md` lists the differences): keys are
+//! It handles the responses of AWS, MinIO, SeaweedFS and Garage (`docs/migrate.md` lists the differences): keys are
 //! encoded only if the response says so; a bucket without versions is listed by its objects.
 //!
 //! Invariants: every request has a deadline, and every body ends if no byte arrives for `IDLE_MAX`; a page has only
@@ -39,7 +39,7 @@ use crate::xml::{Element, XmlError};
 
 /// How long the source may take for the head of a response, and for a short body.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
-/// The slowest source that takes objects which are written back, in bytes per second.
+/// The lowest rate at which a source must accept objects that are written back, in bytes per second.
 const WRITTEN_PER_SECOND_MIN: u64 = 1 << 20;
 /// How long a body may pause.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ const RESPONSE_SIZE_MAX: usize = 16 << 20;
 const PAGE_MAX: usize = 1000;
 /// Versions of one page when only one key is of interest.
 const PAGE_OF_KEY: usize = 50;
-/// How long is remembered whether the bucket has versions.
+/// How long the client caches whether the bucket has versions.
 const TRAITS_KNOWN_FOR: Duration = Duration::from_secs(60);
 /// Most versions of one key: they are compared in memory.
 const VERSIONS_OF_KEY_MAX: usize = 100_000;
@@ -74,8 +74,8 @@ pub enum SourceError {
 }
 
 impl SourceError {
-    /// The object does not exist, or no longer. A missing bucket says nothing about its objects: it may have another
-    /// name, or its disk is not mounted.
+    /// Whether the object does not exist. A missing bucket says nothing about its objects: the bucket may have another
+    /// name, or its disk may not be mounted.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, code, .. } if code != "NoSuchBucket")
     }
@@ -85,7 +85,7 @@ impl SourceError {
         matches!(self, Self::Refused { status: StatusCode::METHOD_NOT_ALLOWED, .. })
     }
 
-    /// The source does not know the request.
+    /// The source does not support the request.
     pub fn is_unknown_request(&self) -> bool {
         let unknown = [StatusCode::NOT_IMPLEMENTED, StatusCode::METHOD_NOT_ALLOWED];
         matches!(self, Self::Refused { status, .. } if unknown.contains(status))
@@ -93,7 +93,7 @@ impl SourceError {
 
     /// Only a client with its own key can read the object (SSE-C).
     pub fn needs_customer_key(&self) -> bool {
-        // The codes differ, but all stores explain it.
+        // The error codes differ, but every store mentions encryption in its message.
         let is_about_key = |message: &str| message.to_ascii_lowercase().contains("encrypt");
         matches!(self, Self::Refused { status: StatusCode::BAD_REQUEST, message, .. } if is_about_key(message))
     }
@@ -102,7 +102,7 @@ impl SourceError {
 /// A page of whole keys, in the order of the source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SourcePage {
-    /// With their versions, the newest first.
+    /// The keys with their versions, the newest first.
     pub keys: Vec<(String, Vec<SourceVersion>)>,
     /// The last key, if more follow.
     pub next: Option<String>,
@@ -115,7 +115,7 @@ pub struct Selection {
     pub delimiter: Option<String>,
     /// Exclusive.
     pub after: Option<String>,
-    /// Of the page before.
+    /// The continuation token of the previous page.
     pub token: Option<String>,
     pub limit: usize,
 }
@@ -146,7 +146,7 @@ pub struct Source {
     bucket: String,
     credentials: Credentials,
     scope: Scope,
-    /// With the time when they were requested.
+    /// The cached traits, with the time when they were requested.
     traits: Mutex<Option<(Traits, Instant)>>,
     bandwidth: Bandwidth,
 }
@@ -323,13 +323,13 @@ impl Source {
     /// # Errors
     /// As `list`.
     pub async fn versions_of(&self, key: &str) -> Result<Vec<SourceVersion>, SourceError> {
-        // The key sorts before all others that begin with it.
+        // The key sorts before all other keys that begin with it.
         if self.traits().await?.has_versions {
             let page = self.list_versions(key, None, PAGE_OF_KEY).await?;
             let found = page.keys.into_iter().find(|(found, _)| found == key);
             return Ok(found.map(|(_, versions)| versions).unwrap_or_default());
         }
-        // Not by a request for the object: its date has only seconds.
+        // Use a listing, because a request for the object returns its date only in whole seconds.
         let selection = Selection { prefix: key.to_owned(), limit: PAGE_OF_KEY, ..Selection::default() };
         let page = self.list_current(&selection).await?;
         Ok(page.objects.into_iter().find(|(found, _)| found == key).map(|(_, version)| version).into_iter().collect())
@@ -416,7 +416,7 @@ impl Source {
     }
 
     /// # Errors
-    /// `SourceError`; `is_missing` also for a delete marker without a named version.
+    /// `SourceError`. `is_missing` is also true for a delete marker without a named version.
     pub async fn head(&self, key: &str, version: Option<&str>) -> Result<ObjectHead, SourceError> {
         let response = self.send(Method::HEAD, key, &version_query(version, ""), &[]).await?;
         Ok(ObjectHead::of(response.headers()))
@@ -442,7 +442,7 @@ impl Source {
         Ok(set.all("Tag").map(|tag| (text(tag, "Key"), text(tag, "Value"))).collect())
     }
 
-    /// Opens an object, or a range of it. `etag`: only while it has this one.
+    /// Opens an object, or a range of it. `etag`: succeed only if the object still has this ETag.
     ///
     /// # Errors
     /// `SourceError`.
@@ -546,7 +546,7 @@ fn decoded(text: &str, is_encoded: bool) -> Result<String, SourceError> {
     decoded.ok_or_else(|| SourceError::Invalid(format!("{text:?} is no encoded key")))
 }
 
-/// `more` with the id of a version.
+/// The query string `more`, extended by the id of a version.
 fn version_query(version: Option<&str>, more: &str) -> String {
     match version {
         None => more.to_owned(),

@@ -1,7 +1,7 @@
-//! Verifies the bytes of an object against what its source says about them, while they pass.
+//! Verifies the bytes of an object against the source's ETag and checksum, while they are streamed.
 //!
-//! The MD5 of an object that was uploaded whole is computed when it is stored. Here are the ETags of objects that were
-//! uploaded in parts (the MD5 of the parts' MD5s), and the checksums that clients selected.
+//! The MD5 of an object that was uploaded whole is computed when it is stored. This module verifies the ETags of
+//! objects that were uploaded in parts (the MD5 of the parts' MD5s), and the checksums that clients selected.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use futures::TryStreamExt;
 use meridian_object::{BodyFinish, ByteStream, Checksum, ChecksumAlgorithm, Hasher, ObjectError};
 use parking_lot::Mutex;
 
-/// The ETag of an object in parts, as its bytes pass.
+/// Computes the ETag of a multipart object while its bytes are streamed.
 struct PartHasher {
     /// The sizes of the parts that have not ended, the last one first.
     sizes: Vec<u64>,
@@ -61,7 +61,7 @@ pub struct Expected {
     /// The sizes of the parts, and the MD5 of their MD5s; empty for an object without parts.
     pub part_sizes: Vec<u64>,
     pub parts_md5: Vec<u8>,
-    /// One over all bytes is verified; one over parts is only kept.
+    /// A checksum over all bytes is verified. A checksum over parts is only stored.
     pub checksum: Option<Checksum>,
 }
 

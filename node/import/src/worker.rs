@@ -1,8 +1,8 @@
 //! Runs the imports of a datacenter on the node that leads its catalog: performs what `Job` decides.
 //!
 //! Invariants: at most `STEPS_IN_FLIGHT_MAX` keys of a bucket are copied at a time; a node that no longer leads the
-//! catalog stops within a second, and the next one continues from the saved progress. That two nodes copy the same for
-//! a moment is harmless, because a version is stored once.
+//! catalog stops within a second, and the next one continues from the saved progress. It is harmless if two nodes
+//! briefly copy the same version, because a version is stored once.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -22,20 +22,20 @@ use crate::link::ImportProgress;
 use crate::reconcile::{HereVersion, SourceVersion, Step};
 use crate::source::SourcePage;
 
-/// How often the worker looks which buckets are to be imported.
+/// How often the worker checks which buckets are to be imported.
 const LOOK: Duration = Duration::from_secs(1);
 /// The most keys of a bucket that are copied at a time.
 const STEPS_IN_FLIGHT_MAX: usize = 32;
-/// Most keys of a page that only are here. A source that shows nothing has all of them on one page.
+/// Maximum number of keys on a page that exist only here. If the source lists nothing, all keys fall on one page.
 const ONLY_HERE_MAX: usize = 10_000;
 /// How long the nodes of a datacenter may take to apply a change of the catalog. Only a node that knows of an import
 /// leaves markers when it deletes, and does so until it knows of the end.
 pub(crate) const NODES_LAG_MAX: Duration = Duration::from_secs(2);
-/// The pause after the catalog did not take a change.
+/// The pause after the catalog did not accept a change.
 const RETRY: Duration = Duration::from_secs(1);
 /// How long an import waits for other datacenters before its status says so.
 const SHOW_WAIT: Duration = Duration::from_secs(5);
-/// Versions of one page here (S3).
+/// Maximum number of versions on one page of a local listing (S3).
 const PAGE_MAX: usize = 1000;
 const REMOVED: &str = "the import was removed";
 
@@ -84,7 +84,7 @@ impl Imports {
         let buckets = self.objects.list_buckets().await?;
         let is_due = |bucket: &BucketRow| match self.linked(bucket) {
             Ok(Some(linked)) => linked.link.datacenter == self.objects.datacenter(),
-            // The link is removed before the end.
+            // The link is removed before the import finishes.
             Ok(None) => progress_of(bucket)
                 .is_some_and(|progress| !progress.finished && progress.datacenter == Some(self.objects.datacenter())),
             Err(error) => {
@@ -142,7 +142,7 @@ impl Imports {
         };
         match outcome.await {
             Ok(()) => tracing::info!(bucket = name.as_str(), "the import has ended"),
-            // The next look starts it again from the saved progress.
+            // The next check restarts the import from the saved progress.
             Err(error) => tracing::warn!(%error, bucket = name.as_str(), "the import is interrupted"),
         }
     }
@@ -176,7 +176,8 @@ impl Imports {
         Ok(self.linked(&row)?.map(|linked| (self.copier(&row, &linked), linked)))
     }
 
-    /// A page of the source, and what is here in the same range; with `here_after`, the next keys that only are here.
+    /// A page of the source, and the local keys in the same range. With `here_after`, the next keys that exist only
+    /// here.
     async fn page(&self, name: &BucketName, after: Option<String>, here_after: Option<String>) -> Result<Page, String> {
         let Some((copier, linked)) = self.with_source(name).await.map_err(|error| error.to_string())? else {
             return Err(REMOVED.to_owned());
@@ -198,7 +199,7 @@ impl Imports {
         let range_after = here_after.as_deref().or(after.as_deref());
         copier.visit_range(range_after, next.as_deref(), visit).await.map_err(|error| error.to_string())?;
 
-        // The order of the source may differ from that of bytes: then it lists such a key on another page.
+        // The source may not list in byte order. In that case it lists such a key on another page.
         let is_gone = stream::iter(only_here).map(async |(key, versions)| {
             let there = linked.source.versions_of(&key).await.map_err(|error| error.to_string())?;
             Ok::<_, String>(there.is_empty().then_some((key, versions)))
@@ -256,7 +257,7 @@ impl Imports {
         }
     }
 
-    /// What copies a bucket, with its current source and limits. It waits while the import is paused.
+    /// The copier of a bucket, with its current source and limits. Waits while the import is paused.
     async fn unpaused(&self, name: &BucketName) -> Result<Option<Copier>, ObjectError> {
         loop {
             match self.with_source(name).await? {
@@ -266,7 +267,7 @@ impl Imports {
         }
     }
 
-    /// Stores the progress; repeated until the catalog takes it.
+    /// Stores the progress, and retries until the catalog accepts it.
     async fn save(&self, progress: &ImportProgress, name: &BucketName) -> Result<(), ObjectError> {
         let progress = ImportProgress { datacenter: Some(self.objects.datacenter()), ..progress.clone() };
         let text = serde_json::to_string(&progress).map_err(|error| ObjectError::Storage(error.to_string()))?;
@@ -306,7 +307,7 @@ impl Imports {
             let page = self.objects.list_versions(request.clone()).await?;
             for marker in page.versions.iter().filter(|version| version.object.is_none()) {
                 let of_key = self.objects.list_versions(versions(marker.key.as_str(), 2)).await?.versions;
-                // One that hides a version of the source stays: the object would be visible again.
+                // Keep a marker that hides an imported version. Otherwise the object would be visible again.
                 if of_key.iter().filter(|version| version.key == marker.key).count() == 1 {
                     self.objects.remove_import_marker(&row, &marker.key).await?;
                 }
@@ -322,7 +323,7 @@ impl Imports {
 
 type Keys<V> = Vec<(String, Vec<V>)>;
 
-/// Joins what both have by key. The order of the source may differ from that of bytes.
+/// Joins the source's keys with the local keys. The source may not list in byte order.
 fn join(source: Keys<SourceVersion>, here: Keys<HereVersion>) -> Vec<KeyState> {
     let mut here: HashMap<String, _> = here.into_iter().collect();
     let mut keys: Vec<KeyState> = source

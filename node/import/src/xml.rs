@@ -1,12 +1,12 @@
 //! Reads the XML of S3 responses: elements and text, without attributes, comments and namespaces.
 //!
-//! The sources of an import are trusted as little as clients: a response is at most `RESPONSE_SIZE_MAX` long, and
-//! deeper than `DEPTH_MAX` it is refused.
+//! The sources of an import are trusted as little as clients. A response is at most `RESPONSE_SIZE_MAX` long, and is
+//! refused if it is nested deeper than `DEPTH_MAX`.
 
 /// S3's documents have at most six levels.
 const DEPTH_MAX: usize = 16;
 
-/// Why a response is no XML that S3 would send.
+/// Why a response is not XML that S3 would send.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the response is not valid XML: {0}")]
 pub struct XmlError(pub &'static str);
@@ -16,7 +16,7 @@ pub struct XmlError(pub &'static str);
 pub struct Element {
     /// Without a namespace prefix.
     pub name: String,
-    /// The text directly in it.
+    /// The text directly inside the element.
     pub text: String,
     pub children: Vec<Element>,
 }
@@ -25,7 +25,7 @@ impl Element {
     /// Parses a document and returns its root.
     ///
     /// # Errors
-    /// `XmlError` for a document that is cut, nested too deeply, or not XML.
+    /// `XmlError` for a document that is truncated, nested too deeply, or not XML.
     pub fn parse(document: &str) -> Result<Self, XmlError> {
         let mut open: Vec<Element> = vec![Element::default()];
         let mut rest = document;

@@ -1,6 +1,6 @@
 //! Reads the files of a ZIP archive in memory: stored or deflated, as Go's `archive/zip` writes them.
 //!
-//! It reads the directory at the end of the archive, which has the sizes also where the files' own headers have none.
+//! It reads the directory at the end of the archive, which has the sizes even if the files' own headers omit them.
 //! Encrypted and split archives, and those above 4 GiB, are refused.
 //!
 //! Source: <https://pkware.cachefly.net/webdocs/casestudies/APPNOTE.TXT>
@@ -27,7 +27,7 @@ pub struct ZipError(&'static str);
 /// The files of an archive by name, without directories.
 ///
 /// # Errors
-/// `ZipError` for an archive that is cut, encrypted or packed in another way.
+/// `ZipError` for an archive that is truncated, encrypted or compressed with another method.
 pub fn files(archive: &[u8]) -> Result<BTreeMap<String, Vec<u8>>, ZipError> {
     let end = archive.windows(END.len()).rposition(|window| window == END).ok_or(ZipError("it has no directory"))?;
     let end = slice(archive, end, END_LENGTH)?;

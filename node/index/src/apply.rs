@@ -56,7 +56,7 @@ pub(crate) fn apply<P: Plant>(
     let response = match command {
         Command::Local(proposals) => Response::Local(apply.local(proposals)?),
         Command::Remote(batch) => Response::Remote(apply.remote(&batch)?),
-        // A datacenter that has lost its log promises nothing before it has it back.
+        // A datacenter that has lost its log does not advance its closed timestamp until the log is restored.
         Command::Close(_) if apply.state.is_incomplete => Response::Closed(apply.state.closed),
         Command::Close(at) => Response::Closed(apply.close(at)),
         Command::WriteFreeze { bucket, attempt, raised } => {
@@ -127,7 +127,7 @@ struct Apply<'v, 'b, P: Plant> {
     usage: UsageChanges,
     /// For local proposals: new rows refer to no needle stamped at or below it (horizon-before-sweep).
     horizon: Timestamp,
-    /// Of the proposal that is applied.
+    /// The trace context of the proposal that is being applied.
     trace: Option<TraceContext>,
 }
 
@@ -177,7 +177,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.stamped(stamp);
     }
 
-    /// Records that a local stamp was used: later ones must be above it (stamps-only-rise), so it is closed as well.
+    /// Records that a local stamp was used: later stamps must be above it (stamps-only-rise), so its timestamp is
+    /// closed as well.
     fn stamped(&mut self, stamp: Stamp) {
         self.close(stamp.timestamp);
     }

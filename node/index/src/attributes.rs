@@ -1,10 +1,10 @@
-//! The properties that a client sets on an object in addition to its bytes: headers, metadata and tags with the write;
-//! tags, locks and access control changed individually later.
+//! The properties that a client sets on an object in addition to its bytes. Headers, metadata and tags are set with the
+//! write. Tags, locks and access control can be changed individually later.
 //!
-//! [`Attributes`] holds what is set with the write, and never changes. [`Annotations`] holds what is changed later,
-//! each value with the stamp of its change. A change of tags in one datacenter and a new write of the key in another
-//! therefore do not undo each other: the write's stamp decides the version, and within one version each annotation has
-//! its own.
+//! [`Attributes`] holds the values that are set with the write, and never changes. [`Annotations`] holds the values
+//! that are changed later, each with the stamp of its change. A change of tags in one datacenter and a new write of the
+//! key in another therefore do not undo each other: the write's stamp decides the version, and within one version each
+//! annotation has its own stamp.
 //!
 //! Invariants: `Annotations::join` is commutative, associative and idempotent (property test in `merge`); a merge never
 //! reverts a date that was promised under COMPLIANCE.
@@ -28,7 +28,7 @@ pub struct Attributes {
     pub website_redirect: Option<String>,
     /// Returned to clients; all classes are stored alike. `None` is STANDARD.
     pub storage_class: Option<String>,
-    /// The account that wrote it, if that is not the bucket's owner.
+    /// The account that wrote the object, if that is not the bucket's owner.
     pub owner: Option<String>,
     /// The ACL in the gateway's format; `None` is private.
     pub acl: Option<String>,
@@ -93,7 +93,7 @@ pub enum Change {
 pub struct Locked;
 
 impl Annotations {
-    /// The stamps of all changes that still hold.
+    /// The stamps of all changes that are still in effect.
     pub fn stamps(&self) -> impl Iterator<Item = Stamp> + use<> {
         let tags = self.tags.as_ref().map(|change| change.stamp);
         let retention = self.retention.as_ref().map(|change| change.stamp);
@@ -157,8 +157,7 @@ impl Attributes {
     }
 }
 
-/// The retention that holds: the write's own or the one set later. A concurrent change cannot shorten a COMPLIANCE
-/// date.
+/// The effective retention: the write's own or the one set later. A concurrent change cannot shorten a COMPLIANCE date.
 fn effective_retention(written: Option<Retention>, annotations: Option<&Annotations>) -> Option<Retention> {
     let floor = annotations.map_or(0, |annotations| annotations.compliance_until_unix_ms);
     let set = annotations.and_then(|annotations| annotations.retention.as_ref());
@@ -169,7 +168,7 @@ fn effective_retention(written: Option<Retention>, annotations: Option<&Annotati
     retention
 }
 
-/// Whether a version with these attributes may be removed at a time.
+/// Whether a version with these attributes may be removed at the given time.
 ///
 /// # Errors
 /// `Locked` under a legal hold or a retention that has not expired.
@@ -185,7 +184,7 @@ pub(crate) fn check_removal(attributes: &Attributes, now_unix_ms: u64, bypass_go
     }
 }
 
-/// Whether a retention may replace another at a time: it may always become longer.
+/// Whether a retention may replace another at the given time. It may always be extended.
 ///
 /// # Errors
 /// `Locked` when it would become weaker without permission.

@@ -1,7 +1,7 @@
 //! The writes of one datacenter's log that another datacenter does not have yet, by key.
 //!
-//! The destination reports up to which time it has everything (status-from-destination); this module lists what the log
-//! has behind that time. Invariant: the order is that of the log, and so of the stamps.
+//! The destination reports up to which time it has everything (status-from-destination). This module lists the writes
+//! in the log after that time. Invariant: the order is that of the log, and so of the stamps.
 
 use meridian_types::{BucketId, DatacenterId, Stamp, Timestamp};
 
@@ -18,11 +18,11 @@ pub struct Unarrived {
     pub stamp: Stamp,
     /// `None` in the catalog.
     pub bucket: Option<BucketId>,
-    /// Of the object; in the catalog the name of the bucket, user, group or datacenter.
+    /// The key of the object; in the catalog, the name of the bucket, user, group or datacenter.
     pub key: String,
     /// Whether the write is a delete or a delete marker.
     pub is_delete: bool,
-    /// The bytes of the object; 0 for deletes and for changes of what an object has in addition to its bytes.
+    /// The size of the object in bytes; 0 for deletes and for changes of annotations.
     pub bytes: u64,
 }
 
@@ -46,7 +46,7 @@ pub fn unarrived(
         let (stamp, mutation) = (entry.stamp, entry.mutation.clone());
         let write = match version_in(entry) {
             Some((bucket, key, version)) => {
-                // An annotated version has the stamp of its write: its bytes came with that.
+                // An annotated version has the stamp of its write, and its bytes were replicated with that write.
                 let body = version.body().filter(|_| version.stamp == stamp);
                 Unarrived {
                     stamp,

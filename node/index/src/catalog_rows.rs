@@ -1,5 +1,5 @@
-//! The catalog's rows of buckets. The catalog is a partition like any other, with rows of its own; those of users and
-//! groups are in `user_rows`.
+//! The catalog's rows of buckets. The catalog is a partition like any other, with rows of its own; the rows of users
+//! and groups are in `user_rows`.
 //!
 //! Invariants: a bucket's id derives from its name and its count of completed deletions (bucket-id-from-name), and a
 //! row with another id is refused; each setting that was ever set carries the stamp and the log position of its last
@@ -44,14 +44,14 @@ pub enum DocumentKind {
     Replication,
     /// From feature level 2 on.
     Quota,
-    /// Its presence says that objects of the bucket may have a time to live. From feature level 2 on.
+    /// Its presence means that objects of the bucket may have a time to live. From feature level 2 on.
     ExpiringObjects,
     /// From feature level 2 on: how much may be lost with a datacenter (`loss-within-budget`).
     LossBudget,
     /// The store that the bucket is imported from; present until the import is finished (import-yields). From feature
     /// level 2 on.
     Import,
-    /// How far that import is. From feature level 2 on.
+    /// The progress of that import. From feature level 2 on.
     ImportProgress,
 }
 
@@ -106,7 +106,8 @@ pub enum SettingChange {
     Code(Option<ReplicaCode>),
     /// `None` removes the document.
     Document(DocumentKind, Option<String>),
-    /// Changes only under a write freeze of all members (home-takes-all-writes). `None`: every datacenter takes writes.
+    /// Changes only under a write freeze of all members (home-takes-all-writes). `None`: every datacenter accepts
+    /// writes.
     Home(Option<DatacenterId>),
     ObjectLock(ObjectLock),
     /// As `Document`, but changes nothing unless the document is still the one that the author has read.
@@ -141,8 +142,8 @@ pub struct BucketSettings {
     pub object_lock: Option<ObjectLock>,
     /// Policy, ACL and the other documents of its configuration, in the gateway's format.
     pub documents: BTreeMap<DocumentKind, String>,
-    /// The only datacenter that takes its writes (home-takes-all-writes); `None`: all of them do. Partitions use their
-    /// own copy in their rows.
+    /// The only datacenter that accepts the bucket's writes (home-takes-all-writes); `None`: all of them do. Partitions
+    /// use their own copy in their rows.
     pub home: Option<DatacenterId>,
 }
 
@@ -168,7 +169,7 @@ impl BucketSettings {
             // The author of the suspension did not know of the lock, here or in another datacenter: no locked version
             // may be overwritten.
             _ if self.object_lock.is_some() => VersionMode::Versioned,
-            // A delete leaves a marker, so that the import does not return the object (import-yields).
+            // A delete leaves a marker, so that the import does not restore the object (import-yields).
             Versioning::Off if self.document(DocumentKind::Import).is_some() => VersionMode::Suspended,
             Versioning::Off => VersionMode::Null,
             Versioning::Enabled => VersionMode::Versioned,

@@ -13,7 +13,7 @@ use std::time::Duration;
 use meridian_types::{Fid, NeedleKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Position of the count of full chunks in a stored length; the length of a chunk is far below it.
+/// Bit position of the count of full chunks in a stored length. The length of a chunk needs far fewer bits.
 const COUNT_SHIFT: u32 = 24;
 /// Most chunks of one reference.
 pub const CHUNKS_IN_RUN_MAX: usize = 1 << (u32::BITS - COUNT_SHIFT);

@@ -46,7 +46,7 @@ pub enum Command {
     /// Starts a new incarnation of this datacenter's log (rollback-detected); a lower or equal one changes nothing. The
     /// response is `Response::Done`.
     RaiseIncarnation { to: Incarnation },
-    /// Every member has everything stamped at or below these times: releases what they have passed
+    /// Every member has everything stamped at or below these times: releases the rows that they have passed
     /// (reclaim-after-all-members, concurrency-without-clocks). Lower times change nothing. The response is
     /// `Response::Stable`.
     Stable(StableTimes),
@@ -56,7 +56,7 @@ pub enum Command {
     /// These buckets are deleted: their write freezes become permanent and are no longer open
     /// (freeze-bucket-everywhere). The response is `Response::Done`.
     Deleted { buckets: Vec<BucketId> },
-    /// The needles of these rows of the reclaim queue are deleted as far as this datacenter owns them: drops the rows.
+    /// Drops these rows of the reclaim queue, after this datacenter has deleted those of their needles that it owns.
     /// Rows that stable-data has not passed stay (reclaim-after-all-members). From feature level 2 on. The response is
     /// `Response::Done`.
     Reclaimed { rows: Vec<ReclaimName> },
@@ -66,43 +66,42 @@ pub enum Command {
     /// From now on tombstones are written where listings do not scan them. From feature level 2 on. The response is
     /// `Response::Done`.
     SeparateTombstones,
-    /// Counts up to this many further rows, so that the usage of buckets is known; changes of rows that are counted
-    /// keep it. From feature level 2 on. The response is `Response::Stable`.
+    /// Counts up to this many further rows, so that the usage of buckets is known. Changes of counted rows keep the
+    /// usage up to date. From feature level 2 on. The response is `Response::Stable`.
     CountUsage { rows_max: u32 },
     /// From now on new objects and parts may not refer to needles stamped at or below this (horizon-before-sweep). A
-    /// lower one changes nothing. From feature level 2 on. The response is `Response::Done`.
+    /// lower horizon changes nothing. From feature level 2 on. The response is `Response::Done`.
     RaiseHorizon { to: Timestamp },
-    /// Begins to copy the partition from another datacenter. One that is in progress for the same reason continues,
-    /// unless it is to begin `again`.
-    /// From feature level 2 on. The response is `Response::Copy`, as for the next two.
+    /// Begins to copy the partition from another datacenter. A copy that is in progress for the same reason continues,
+    /// unless `again` is set. From feature level 2 on. The response is `Response::Copy`, as for the next two commands.
     StartCopy { reason: CopyReason, began: Timestamp, again: bool },
     /// Merges rows of another datacenter. A part that does not follow the last one changes nothing. From feature level
     /// 2 on.
     Adopt(Box<CopiedPart>),
-    /// Ends a phase of the copy that began at this time. After the last row, the cursors move to what the rows contain;
-    /// send the command again while the phase stays the same. From feature level 2 on.
+    /// Ends a phase of the copy that began at this time. After the last row, the cursors move to the log positions that
+    /// the rows cover. Send the command again while the phase stays the same. From feature level 2 on.
     EndCopyPhase { began: Timestamp, phase: CopyPhase },
     /// Removes entries of a log up to this position although not every member has them; its last entry stays. Members
-    /// that need them copy the partition. Tombstones are kept until they have them (trim-the-released). From feature
-    /// level 2 on. The response is `Response::Stable`.
+    /// that need them copy the partition. Tombstones are kept until those members have them (trim-the-released). From
+    /// feature level 2 on. The response is `Response::Stable`.
     CutLog { origin: DatacenterId, through: OriginCursor },
     /// Replaces rows that a comparison with another datacenter has found wrong. From feature level 2 on. The response
     /// is `Response::Done`.
     Correct { corrections: Vec<Correction> },
-    /// How far webhooks have received the events of this partition (events-wait-for-accept). From feature level 2 on.
-    /// The response is `Response::Done`.
+    /// Records how far webhooks have received the events of this partition (events-wait-for-accept). From feature level
+    /// 2 on. The response is `Response::Done`.
     MoveEvents { moves: Vec<EventMove> },
     /// Every member has removed the old names of the objects with these stamps: drops their rows (`old_names`). From
     /// feature level 2 on. The response is `Response::Done`.
     ForgetRenames { stamps: Vec<Stamp> },
 }
 
-/// A row as it should be.
+/// The correct content of a row.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Correction {
     pub row: ComparedRow,
-    /// Up to where this datacenter had settled tombstones when its row was compared. A missing row that is older than
-    /// a later settlement is not restored: it may have been deleted since.
+    /// The time up to which this datacenter had settled tombstones when its row was compared. A missing row that is
+    /// older than a later settlement is not restored: it may have been deleted since.
     pub settled: Timestamp,
 }
 
@@ -161,8 +160,8 @@ pub enum Operation {
         parts: Vec<PartChoice>,
         mode: VersionMode,
         condition: Condition,
-        /// Of the object that the chosen parts make: the proposer has their checksums, and their ETags identify the
-        /// parts.
+        /// The checksums of the object that is assembled from the chosen parts. The proposer has the checksums of the
+        /// parts, and the ETags identify the parts.
         checksums: Vec<Checksum>,
     },
     AbortUpload {
@@ -226,8 +225,8 @@ pub enum Operation {
         attempt: WriteFreezeAttempt,
         operation: Box<Operation>,
     },
-    /// Stores a version that was imported, with what it had at its source, unless clients have changed its row
-    /// (import-yields). From feature level 2 on.
+    /// Stores a version that was imported, with the id and modification time that it had at its source, unless clients
+    /// have changed its row (import-yields). From feature level 2 on.
     Import {
         bucket: BucketId,
         key: ObjectKey,
@@ -268,11 +267,11 @@ pub enum Operation {
         bypass_governance: bool,
     },
     /// Lends the chunks of the current version of a key to another key of the bucket (`moves`). From feature level 2
-    /// on, as for the next three.
+    /// on, like the next three operations.
     LendChunks {
         bucket: BucketId,
         key: ObjectKey,
-        /// Of the version.
+        /// The stamp of the version.
         version: Stamp,
         to: ObjectKey,
     },
@@ -284,7 +283,7 @@ pub enum Operation {
         condition: Condition,
         name: LoanName,
     },
-    /// Returns whether the chunks of a loan were taken. If not, they can't be any more.
+    /// Returns whether the chunks of a loan were taken. If not, they can no longer be taken.
     DecideLoan {
         name: LoanName,
     },
@@ -296,16 +295,16 @@ pub enum Operation {
         lent: Stamp,
         is_taken: bool,
     },
-    /// Removes what an import needs no longer: a version that is gone at its source, or a delete marker in a bucket
-    /// without versions. Every write of a client wins against the removal (import-yields).
+    /// Removes a row that an import no longer needs: a version that was deleted at its source, or a delete marker in a
+    /// bucket without versions. Every write of a client wins against the removal (import-yields).
     Withdraw {
         bucket: BucketId,
         key: ObjectKey,
         version: VersionId,
-        /// The row has to be this one.
+        /// The row must have this stamp.
         stamp: Stamp,
     },
-    /// Stores an object whose chunks are lent by another partition. From feature level 2 on, as for the next one.
+    /// Stores an object whose chunks are lent by another partition. From feature level 2 on, like the next operation.
     TakeChunks {
         bucket: BucketId,
         key: ObjectKey,
@@ -331,7 +330,8 @@ impl Operation {
         }
     }
 
-    /// Whether it adds objects, or makes them larger: a node whose disk is full accepts only the others.
+    /// Whether the operation adds objects or makes them larger. A node whose disk is full accepts only other
+    /// operations.
     pub fn adds_data(&self) -> bool {
         matches!(
             self.untraced(),
@@ -365,7 +365,7 @@ pub enum Condition {
     Absent,
     /// `If-Match`; without quotes. `*` matches any object.
     Etag(String),
-    /// A delete with further conditions than an ETag.
+    /// A delete with conditions beyond an ETag.
     Matches(Wanted),
 }
 
@@ -378,7 +378,7 @@ pub struct Wanted {
     pub size: Option<u64>,
     /// To the second.
     pub last_modified_unix_s: Option<u64>,
-    /// Exactly this write; in a removal of a version also that of a delete marker.
+    /// Matches exactly this write. In the removal of a version, it may also be the stamp of a delete marker.
     pub stamp: Option<Stamp>,
 }
 
@@ -404,7 +404,7 @@ pub enum Response {
     },
     /// The write freeze was not raised: too many attempts hold it.
     TooManyWriteFreezes,
-    /// The copy of the partition as it is now, and why a part was refused.
+    /// The current state of the partition's copy, and the reason why a part was refused.
     Copy {
         row: Option<Box<CopyRow>>,
         refusal: Option<String>,
@@ -446,8 +446,8 @@ pub enum Outcome {
     BucketDeleted,
     BucketUpdated,
     UserStored,
-    /// The stamp is not above the greatest applied one: propose again with a stamp above that (stamps-only-rise). Not
-    /// remembered.
+    /// The stamp is not above the greatest applied one: propose again with a stamp above that (stamps-only-rise). This
+    /// outcome is not remembered.
     Restamp {
         above: Timestamp,
     },
@@ -459,7 +459,7 @@ pub enum Outcome {
     PartTooSmall(u16),
     /// The bucket is frozen: it is being deleted or moved, or it is deleted.
     Frozen,
-    /// The bucket is deleted, or the name has a later one.
+    /// The bucket is deleted, or a later bucket has its name.
     BucketGone,
     NoSuchBucket,
     /// More chunks or bytes than fit into a row or a log entry.
@@ -476,16 +476,16 @@ pub enum Outcome {
     NoSuchVersion,
     /// A legal hold or a retention forbids it.
     Locked,
-    /// Only another datacenter takes the bucket's writes (home-takes-all-writes).
+    /// Only another datacenter accepts the bucket's writes (home-takes-all-writes).
     HomeElsewhere {
         home: DatacenterId,
     },
-    /// The write took so long that its needles are behind the horizon: they may have been deleted
+    /// The write took so long that its needles are older than the horizon: they may have been deleted
     /// (horizon-before-sweep).
     TookTooLong,
     DatacenterStored,
     DatacenterRefused(DatacenterRefusal),
-    /// The partition is being copied from another datacenter, and may miss something. Not remembered.
+    /// The partition is being copied from another datacenter, and may be missing rows. This outcome is not remembered.
     Incomplete,
     /// The name of the loan; `None`: the version is lent already.
     Lent {
@@ -499,9 +499,10 @@ pub enum Outcome {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RemoteOutcome {
     Applied(Cursor),
-    /// It does not follow the cursor: a duplicate or a gap (entry-never-skipped).
+    /// The batch does not follow the cursor: a duplicate or a gap (entry-never-skipped).
     Ignored(Cursor),
-    /// It cannot be applied, and nothing of it was. The stream holds and shows the reason (entry-never-skipped).
+    /// The batch cannot be applied, and no part of it was applied. The stream holds and shows the reason
+    /// (entry-never-skipped).
     Rejected {
         cursor: Cursor,
         reason: String,
@@ -533,7 +534,8 @@ pub enum Mutation {
         row: Box<ObjectVersion>,
     },
     Group(GroupRow),
-    /// An `Object` with what it had at its source. With a tombstone, the removal of an imported version, which is kept.
+    /// An `Object` with the id and modification time that it had at its source. With a tombstone, it is the removal of
+    /// an imported version, and the tombstone is kept.
     Imported {
         bucket: BucketId,
         key: ObjectKey,

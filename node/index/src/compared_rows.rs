@@ -1,11 +1,12 @@
-//! The rows that replication keeps equal in all datacenters, and what is compared of them.
+//! The rows that replication keeps equal in all datacenters, and the parts of them that are compared.
 //!
 //! Versions of objects, tombstones, buckets, users, groups and datacenters are compared. Uploads, conflicts, usage, the
-//! reclaim queue, logs and cursors belong to one datacenter. Of a compared row, only what replication defines counts:
-//! cursors that a datacenter has released, the position of a log entry and the place of a tombstone do not.
+//! reclaim queue, logs and cursors belong to one datacenter. Only the parts of a row that replication defines are
+//! compared. Cursors that a datacenter has released, the position of a log entry and the location of a tombstone are
+//! ignored.
 //!
 //! Invariants: datacenters that have applied the same entries have equal contents, in whatever order the entries
-//! arrived; `judge` reports no difference that a log entry on its way will remove.
+//! arrived; `judge` reports no difference that a log entry in transit will remove.
 
 use bytes::Bytes;
 use meridian_replicator::{ComparisonPoint, ReplicaPosition};
@@ -31,7 +32,7 @@ pub enum ComparedRow {
     Datacenter(Box<DatacenterRow>),
 }
 
-/// What a datacenter has under the key of a row.
+/// The value that a datacenter stores under the key of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Stored {
     Nothing,
@@ -44,14 +45,14 @@ pub(crate) enum Stored {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Equal,
-    /// One of the datacenters has not applied what the other one shows.
+    /// One of the datacenters has not yet applied a write that the other one shows.
     InFlight,
-    /// With the row that both should have; `None` if the two rows do not say.
+    /// Contains the row that both datacenters should have; `None` if the two rows do not determine it.
     Differs(Option<ComparedRow>),
 }
 
 impl ComparedRow {
-    /// `row` is the row's key; that of a tombstone is the key of its object's row.
+    /// `row` is the row's key; for a tombstone, it is the key of its object's row.
     pub(crate) fn decode(row: &[u8], value: &[u8]) -> Result<Self, IndexError> {
         match row.first() {
             Some(b'o') => {
@@ -176,7 +177,7 @@ impl ComparedRow {
 }
 
 impl Stored {
-    /// From the bytes of a row, if there are any.
+    /// Decodes the bytes of a row, if there are any.
     pub(crate) fn read(row: &[u8], value: Option<&Bytes>) -> Self {
         match value.map(|value| ComparedRow::decode(row, value)) {
             None => Self::Nothing,
@@ -186,13 +187,14 @@ impl Stored {
     }
 }
 
-/// Compares what two datacenters have under one key. Each is given with what its datacenter had applied.
+/// Compares the values of two datacenters under one key. Each value is given with the position that its datacenter had
+/// applied.
 pub(crate) fn judge(
     plant: impl Plant,
     (one, one_at): (Stored, &ReplicaPosition),
     (other, other_at): (Stored, &ReplicaPosition),
 ) -> Verdict {
-    // One of them may have removed it.
+    // One of the datacenters may have removed the tombstone.
     let is_settled = |row: &ComparedRow| {
         row.tombstone().is_some_and(|stamp| stamp.timestamp <= one_at.settled.max(other_at.settled))
     };
@@ -226,11 +228,11 @@ fn judge_missing(
     missing: &ReplicaPosition,
     is_missing_in: impl Fn(&ComparedRow, &ReplicaPosition) -> bool,
 ) -> Verdict {
-    // The other one may have removed a tombstone that is not applied here yet.
+    // The other datacenter may have removed a tombstone that is not applied here yet.
     if is_missing_in(&row, missing) || !having.has_settled_of(missing) {
         return Verdict::InFlight;
     }
-    // If a later delete was settled, its tombstone is gone, and the row alone does not say which one is wrong.
+    // If a later delete was settled, its tombstone is gone, and the row alone does not show which datacenter is wrong.
     let is_certain = match &row {
         ComparedRow::Version { version, .. } => version.stamp.timestamp > missing.settled,
         _ => true, // rows of the catalog are never removed

@@ -2,14 +2,14 @@
 //!
 //! The datacenter that compares reads its own rows in ranges and requests fingerprints of the same ranges from the
 //! other one. Both compute them at the point that both have passed. A range that differs is divided, until few enough
-//! rows are left to be listed. The rows themselves then show whether something is on its way, or which row is right
-//! (`compared_rows`); where they do not, the kept logs may (`logged`).
+//! rows are left to be listed. The rows themselves then show whether a change is in transit, or which row is right
+//! (`compared_rows`). If the rows do not show that, the kept logs may (`logged`).
 //!
-//! [`Comparison`] asks, and [`respond`] answers. Both are pure: shells carry [`ComparisonRequest`] and
-//! [`ComparisonReply`] between them.
+//! [`Comparison`] makes the requests, and [`respond`] computes the replies. Both are pure: shells carry
+//! [`ComparisonRequest`] and [`ComparisonReply`] between them.
 //!
 //! Invariants: every request is of bounded size, and so is its reply; a view that is too old for the other datacenter
-//! costs another request, and never reports a difference that there is not.
+//! costs another request, and never reports a false difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,21 +32,22 @@ use crate::rows::{ObjectVersion, ReclaimRow, Row, row};
 
 /// Rows of a range that is compared at once.
 const ROWS_IN_RANGE: usize = 4096;
-/// A fingerprint covers no more rows of a range: if there are more, it differs anyway.
+/// Most rows of a range that a fingerprint covers. A range with more rows differs anyway.
 const ROWS_IN_FINGERPRINT_MAX: u64 = 65_536;
 /// Most ranges in a request.
 const RANGES_MAX: usize = 64;
 /// Most rows that one reply lists, and their bytes; it lists at least one.
 const ROWS_IN_REPLY_MAX: usize = 256;
 const ROW_BYTES_IN_REPLY_MAX: usize = 2 << 20;
-/// Most superseded rows that are read to see a partition as it was. Without the others, rows are listed in vain.
+/// Most superseded rows that are read to reconstruct an earlier state of a partition. Beyond this limit, some rows are
+/// listed unnecessarily.
 const SUPERSEDED_MAX: usize = 65_536;
-/// Most keys that are compared again, because a change of them was on its way.
+/// Most keys that are compared again, because a change to them was in transit.
 const KEYS_AGAIN_MAX: usize = 256;
 
 const CORRECTIONS_VERSION: u8 = 1;
 
-/// A question to the other datacenter, with what this one had applied.
+/// A request to the other datacenter, with the position that this datacenter had applied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ComparisonRequest {
     pub(crate) position: ReplicaPosition,
@@ -102,7 +103,7 @@ impl ComparisonReply {
     }
 }
 
-/// Corrections as they travel to the datacenter whose rows are wrong.
+/// Encodes corrections for the datacenter whose rows are wrong.
 pub fn encode_corrections(corrections: &[Correction]) -> Bytes {
     encode_record(RecordKind::Corrections, CORRECTIONS_VERSION, &corrections).into()
 }
@@ -113,22 +114,22 @@ pub fn decode_corrections(bytes: &[u8]) -> Result<Vec<Correction>, RecordError> 
     decode_record(RecordKind::Corrections, CORRECTIONS_VERSION, bytes)
 }
 
-/// A row that differs although both datacenters have applied all that either of them shows.
+/// A row that differs although both datacenters have applied every write that either of them shows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Difference {
     /// The key of the row.
     pub row: Vec<u8>,
-    /// What both should have; `None` if neither the rows nor the logs say.
+    /// The row that both datacenters should have; `None` if neither the rows nor the logs determine it.
     pub right: Option<ComparedRow>,
-    /// Whether the row of this datacenter is wrong, and that of the other one.
+    /// Whether the row is wrong in this datacenter, and whether it is wrong in the other one.
     pub is_wrong_here: bool,
     pub is_wrong_there: bool,
-    /// Up to where tombstones may have been removed here and there when the rows were read.
+    /// The times up to which this and the other datacenter may have removed tombstones when the rows were read.
     pub settled_here: Timestamp,
     pub settled_there: Timestamp,
 }
 
-/// What a comparison has seen so far.
+/// The counts of a comparison so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Compared {
     /// Rows of this datacenter.
@@ -142,11 +143,11 @@ pub struct Compared {
 pub struct Comparison<P: Plant> {
     machine: IndexMachine,
     plant: P,
-    /// What is left of the partition, the next part last.
+    /// The ranges that remain to be compared, the next one last.
     ranges_left: Vec<KeyRange>,
     /// Ranges that differ, the next one last.
     differing: Vec<KeyRange>,
-    /// What the last request is about.
+    /// The subject of the last request.
     asked: Option<Asked>,
     again: BTreeSet<Vec<u8>>,
     compared: Compared,
@@ -170,7 +171,7 @@ fn compared_ranges(partition: PartitionId) -> Vec<KeyRange> {
     letters.iter().map(|letter| KeyRange { start: letter.to_vec(), end: keys::successor(letter.to_vec()) }).collect()
 }
 
-/// What this datacenter has applied in a partition.
+/// The position that this datacenter has applied in a partition.
 fn replica_position(kv: &dyn KvRead, own: DatacenterId) -> Result<ReplicaPosition, IndexError> {
     let others = queries::cursors(kv)?.into_iter().filter(|cursor| cursor.position.origin != own);
     let others = others.map(|cursor| (cursor.position.origin, cursor.applied_through));
@@ -210,7 +211,7 @@ pub fn respond(
 }
 
 impl Difference {
-    /// What makes the row of this datacenter right, if it is wrong and the right one is known.
+    /// The correction for this datacenter, if its row is wrong and the right row is known.
     pub fn correction_here(&self) -> Option<Correction> {
         let row = self.right.clone().filter(|_| self.is_wrong_here)?;
         Some(Correction { row, settled: self.settled_here })
@@ -246,7 +247,7 @@ impl<P: Plant> Comparison<P> {
         self.compared
     }
 
-    /// The next request; `None` when everything was compared. The reply is for `take`, with the same view.
+    /// The next request; `None` when everything was compared. Pass the reply to `take`, with the same view.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row of the partition's own state is damaged.
@@ -270,8 +271,8 @@ impl<P: Plant> Comparison<P> {
         Ok(Some(ComparisonRequest { position: replica_position(kv, self.machine.datacenter)?, wanted }))
     }
 
-    /// Takes the reply to the last request, and returns the rows that differ. `kv` is the view of that request: rows
-    /// that the other datacenter has applied since are then recognised as such.
+    /// Processes the reply to the last request, and returns the rows that differ. `kv` is the view of that request:
+    /// rows that the other datacenter has applied since are then recognised as such.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row of the partition's own state is damaged.
@@ -298,8 +299,8 @@ impl<P: Plant> Comparison<P> {
         Ok(Vec::new())
     }
 
-    /// Compares the keys again that were changed while they were compared, or repaired. Returns false if there are
-    /// none. Call it a few seconds later.
+    /// Repeats the comparison of the keys that were repaired, or that changed while they were compared. Returns false
+    /// if there are none. Call it a few seconds later.
     pub fn repeat(&mut self) -> bool {
         self.compared.unsettled = self.again.len() as u64;
         let keys = std::mem::take(&mut self.again).into_iter();
@@ -307,7 +308,7 @@ impl<P: Plant> Comparison<P> {
         !self.differing.is_empty()
     }
 
-    /// Remembers the parts whose fingerprints differ. Returns the sum of the rows here.
+    /// Remembers the parts whose fingerprints differ. Returns the total number of local rows in all parts.
     fn differing_in(
         &mut self,
         kv: &dyn KvRead,
@@ -379,7 +380,7 @@ impl<P: Plant> Comparison<P> {
     }
 }
 
-/// Where a row is: under its own key, or, as a tombstone, where listings do not scan it.
+/// The location of a row: under its own key or, for a tombstone, outside the range that listings scan.
 #[derive(Clone, Copy)]
 enum Place {
     Own,
@@ -413,7 +414,7 @@ fn visit_rows(
     visit_place(kv, range, Place::Tombstones, visit)
 }
 
-/// The keys of up to `count_max` rows of a range in their order, and up to where these are all.
+/// The keys of up to `count_max` rows of a range in their order, and the key up to which this list is complete.
 fn row_keys(kv: &dyn KvRead, range: &KeyRange, count_max: usize) -> Result<(Vec<Vec<u8>>, Vec<u8>), IndexError> {
     let (mut found, mut reached) = (BTreeSet::new(), range.end.clone());
     for place in [Place::Own, Place::Tombstones] {
@@ -439,7 +440,7 @@ fn row_keys(kv: &dyn KvRead, range: &KeyRange, count_max: usize) -> Result<(Vec<
 /// Rows by their keys.
 type StoredRows = BTreeMap<Vec<u8>, Bytes>;
 
-/// The first rows of a range, as many as fit into a reply, and up to where these are all.
+/// The first rows of a range, as many as fit into a reply, and the key up to which this list is complete.
 fn stored_rows(kv: &dyn KvRead, range: &KeyRange) -> Result<(StoredRows, Vec<u8>), IndexError> {
     let (names, mut reached) = row_keys(kv, range, ROWS_IN_REPLY_MAX)?;
     let (mut rows, mut bytes) = (BTreeMap::new(), 0);
@@ -482,7 +483,7 @@ fn fingerprints(kv: &dyn KvRead, point: &ComparisonPoint, ranges: &[KeyRange]) -
     Ok(prints)
 }
 
-/// The versions that were the last ones at a point, of the rows that have changed since, by the keys of the rows.
+/// For each row that has changed since a point, the version that was the newest at that point, by row key.
 fn superseded_since(
     kv: &dyn KvRead,
     point: &ComparisonPoint,

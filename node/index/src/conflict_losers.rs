@@ -2,8 +2,8 @@
 //!
 //! The loser of a conflict is in the reclaim queue like every superseded version. Reclaim leaves it there for a while.
 //!
-//! Invariants: nothing is kept of a key that is deleted; of the writes that one datacenter lost against the same
-//! winner, only the last is kept.
+//! Invariants: no loser of a deleted key is kept; of the writes that one datacenter lost against the same winner, only
+//! the last is kept.
 
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 

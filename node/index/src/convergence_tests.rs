@@ -36,7 +36,7 @@ impl Random {
     }
 }
 
-/// A mutation, and what its datacenter had applied before it.
+/// A mutation, and the mutations that its datacenter had applied before it.
 struct Happened {
     key: &'static str,
     is_delete: bool,

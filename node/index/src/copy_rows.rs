@@ -1,9 +1,9 @@
 //! The progress of a partition that is copied from another datacenter: one committed row, so that a new leader and a
 //! restarted node continue it.
 //!
-//! A copy merges rows (`apply::adopt`), and so it may read them from several views, one after the other. The cursors
-//! finally move to the lowest positions of these views: everything that a row of a later view contains in addition is
-//! applied again from the logs, which changes nothing (absence-is-merged).
+//! A copy merges rows (`apply::adopt`), and so it may read them from several views, one after the other. At the end,
+//! the cursors move to the lowest positions of these views. Newer writes that the rows of a later view already contain
+//! are applied again from the logs, which changes nothing (absence-is-merged).
 //!
 //! Invariants: `after` only rises within a copy; `logs` holds no position above one of the views that were read.
 
@@ -21,16 +21,16 @@ use crate::rows::{ReclaimRow, row};
 /// Why a datacenter copies the state of another one. Variants are numbered, so new ones are added at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CopyReason {
-    /// It is new.
+    /// The datacenter is new.
     Joining,
     /// All of its disks were lost.
     DisksLost,
-    /// The logs of the others no longer reach back to its cursors. It goes on serving what it has.
+    /// The logs of the others no longer reach back to its cursors. It continues to serve the data that it has.
     AwayTooLong,
 }
 
 impl CopyReason {
-    /// Whether a partition serves requests while it is copied: what it has is old, and not missing.
+    /// Whether a partition serves requests while it is copied: true if its data is only stale, not incomplete.
     pub fn is_served_meanwhile(self) -> bool {
         self == CopyReason::AwayTooLong
     }
@@ -63,12 +63,12 @@ impl CopiedLog {
     }
 }
 
-/// How far the copy of a partition is.
+/// The phase of a partition's copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CopyPhase {
     /// Rows are merged. The cursors stay where they are.
     Rows,
-    /// The cursors have moved, and the logs bring what the copied rows do not contain.
+    /// The cursors have moved, and the logs deliver the writes that the copied rows do not contain.
     Logs,
     Done,
 }
@@ -82,7 +82,7 @@ pub struct CopyRow {
     pub phase: CopyPhase,
     /// The last key that was merged; empty before the first part, and `COPY_END` after the last one.
     pub after: Bytes,
-    /// What all views that were read contain, by origin.
+    /// The log positions that every view read so far covers, by origin.
     pub logs: Vec<CopiedLog>,
     /// Merged rows and their bytes.
     pub rows: u64,
@@ -91,7 +91,7 @@ pub struct CopyRow {
 
 row!(CopyRow, CopyRow, 1);
 
-/// The place after the last part: above every key.
+/// The position after the last part: above every key.
 pub const COPY_END: &[u8] = &[u8::MAX];
 
 impl CopyRow {
@@ -131,19 +131,19 @@ pub struct CopiedRow {
 /// Rows of one view, in the order of their keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedPart {
-    /// Names the copy.
+    /// Identifies the copy.
     pub began: Timestamp,
-    /// The key behind which the part begins, and the last one that it covers.
+    /// The key after which the part begins, and the last key that it covers.
     pub after: Bytes,
     pub through: Bytes,
     pub rows: Vec<CopiedRow>,
-    /// What the view contains.
+    /// The log positions that the view covers.
     pub logs: Vec<CopiedLog>,
 }
 
 impl CopiedPart {
     /// No row of the view has a greater stamp: each was written by an entry of a log. A closed timestamp says nothing
-    /// about rows, and a fast clock of an idle datacenter must not move that of another one.
+    /// about rows, and a fast clock of an idle datacenter must not advance the clock of another datacenter.
     pub fn greatest(&self) -> Timestamp {
         self.logs.iter().map(|log| log.last).max().unwrap_or(Timestamp::ZERO)
     }
@@ -164,7 +164,8 @@ impl CopiedPart {
     }
 }
 
-/// The letters of the rows that are copied, in their order. All others are a datacenter's own, or derive from these.
+/// The letters of the rows that are copied, in their order. All other rows are local to a datacenter, or derive from
+/// these.
 const COPIED: &[u8] = b"DMRbdfgkoqwz";
 
 /// The last copy of this partition, finished or not; `None` if it was never copied.
@@ -175,8 +176,8 @@ pub fn copy_row(kv: &dyn KvRead) -> Result<Option<CopyRow>, IndexError> {
     read(kv, keys::COPY)
 }
 
-/// The rows behind `after` that another datacenter needs, as many as fit into `size_max` bytes, but at least one. The
-/// second value is the last key that they cover; `COPY_END` when nothing follows.
+/// The rows after the key `after` that another datacenter needs, as many as fit into `size_max` bytes, but at least
+/// one. The second value is the last key that they cover; `COPY_END` when nothing follows.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -207,7 +208,7 @@ pub fn copied_rows(kv: &dyn KvRead, after: &[u8], size_max: usize) -> Result<(Ve
     Ok((rows, last.unwrap_or_else(|| Bytes::from_static(COPY_END))))
 }
 
-/// The ends of all logs as a view contains them, that of its own datacenter included.
+/// The ends of all logs as a view contains them, including the log of its own datacenter.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -223,7 +224,7 @@ pub fn copied_logs(kv: &dyn KvRead, own: DatacenterId) -> Result<Vec<CopiedLog>,
     logs.collect()
 }
 
-/// What is contained in both of two views: the lower position of each log that both have.
+/// The log positions that two views both cover: the lower position of each log that both have.
 pub(crate) fn contained_in_both(first: &[CopiedLog], second: &[CopiedLog]) -> Vec<CopiedLog> {
     let lower = |one: &CopiedLog| {
         let other = second.iter().find(|other| other.origin() == one.origin())?;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::rows::{Row, row};
 
-/// Most first nodes in a row: enough to find one that responds. The cluster map names all.
+/// Most initial nodes that a row lists: enough to find one that responds. The cluster map lists all nodes.
 pub const DATACENTER_NODES_MAX: usize = 128;
 
 /// Discriminants are on disk: never reuse one, add new ones at the end.
@@ -23,12 +23,13 @@ pub enum DatacenterState {
     /// Its copy of the metadata is not complete. It counts as having nothing (silent-member-counts-zero).
     Joining,
     Member,
-    /// Takes no writes; it leaves when everything that it has is stored elsewhere.
+    /// Accepts no writes. It leaves when all of its data is stored elsewhere.
     Leaving,
     /// No longer part of the cluster, for ever: its identity is not accepted again (identity-by-certificate).
     Forgotten,
-    /// It will never return. Its identity is not accepted, and the others agree on what any of them has of it. Until
-    /// they do, they wait for it before they release anything (`forgotten-leaves-last`). Then it is forgotten.
+    /// It will never return. Its identity is not accepted, and the other datacenters agree on how much of its data they
+    /// have between them. Until they agree, they wait for it before they release anything (`forgotten-leaves-last`).
+    /// Then it is forgotten.
     Lost,
 }
 
@@ -43,7 +44,7 @@ impl DatacenterState {
         !matches!(self, Self::Forgotten | Self::Lost)
     }
 
-    /// As commands and the API write it.
+    /// The name of the state in commands and in the API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -81,7 +82,7 @@ pub struct DatacenterNode {
 pub struct ForgottenAt {
     /// The last incarnation of its logs.
     pub incarnation: Incarnation,
-    /// The last entry that any survivor has, by partition; a partition without one had none.
+    /// The last entry that any survivor has, by partition; a partition that is not listed had no entries.
     pub ends: BTreeMap<PartitionId, OriginCursor>,
 }
 
@@ -91,7 +92,7 @@ pub struct DatacenterRow {
     pub name: DatacenterName,
     pub state: DatacenterState,
     pub nodes: Vec<DatacenterNode>,
-    /// Of a forgotten datacenter.
+    /// The ends of the logs, if the datacenter is forgotten.
     pub forgotten: Option<ForgottenAt>,
     /// The stamp of the last change.
     pub changed: Stamp,

@@ -2,8 +2,8 @@
 //!
 //! Opening the key requires a master key, which is never stored here. `meridian-object` seals and opens the keys.
 //!
-//! Invariants: written with the version and never changed; of a customer's key only the data key that it seals is
-//! stored.
+//! Invariants: the data is written with the version and never changed; a customer's key is not stored, only the data
+//! key that it seals.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,11 @@
-//! Events: what the entries of a datacenter's own log say to the webhooks of a bucket, and how far each webhook has
-//! received them (events-wait-for-accept).
+//! Events: the notifications that a bucket's webhooks get for the entries of a datacenter's own log, and how far each
+//! webhook has received them (events-wait-for-accept).
 //!
-//! The own log contains exactly the writes that this datacenter took, in their order, so no other datacenter reports
-//! them too. Nothing is written for an event: a webhook costs one row in each partition.
+//! The local log contains exactly the writes that this datacenter accepted, in their order, so no other datacenter
+//! reports them too. Nothing is written for an event: a webhook costs one row in each partition.
 //!
-//! Invariants: reading is bounded by entries; entries that were removed before they were read are counted; an entry
-//! stays while a webhook needs it, but not for more than `EVENT_LOG_ENTRIES_MAX` entries.
+//! Invariants: each read covers a bounded number of entries; entries that were removed before they were read are
+//! counted; an entry stays while a webhook needs it, but not for more than `EVENT_LOG_ENTRIES_MAX` entries.
 
 use meridian_replicator::{DeliveryProgress, LogEntry, OriginCursor};
 use meridian_types::limits::EVENT_LOG_ENTRIES_MAX;
@@ -33,7 +33,7 @@ pub struct EventTarget {
     pub id: String,
 }
 
-/// A new progress of a webhook; `None` forgets it.
+/// The new progress of a webhook; `None` removes the webhook's progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventMove {
     pub target: EventTarget,
@@ -62,12 +62,12 @@ pub struct ObjectEvent {
     pub kind: EventKind,
     pub bucket: BucketId,
     pub key: ObjectKey,
-    /// Of the change: greater than those of all earlier changes of the key in this datacenter.
+    /// The stamp of the change: greater than the stamps of all earlier changes of the key in this datacenter.
     pub stamp: Stamp,
     pub version: VersionId,
-    /// Bytes; 0 of a removal.
+    /// Bytes; 0 for a removal.
     pub size: u64,
-    /// Without quotes; empty of a removal.
+    /// Without quotes; empty for a removal.
     pub etag: String,
 }
 
@@ -84,17 +84,17 @@ pub struct EventPage {
     pub missed: u64,
 }
 
-/// What a webhook has not received yet.
+/// The events that a webhook has not received yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EventBacklog {
     pub events: u64,
-    /// There are more, which were not counted.
+    /// There are more events, which were not counted.
     pub is_longer: bool,
-    /// The time of the first one.
+    /// The time of the first event.
     pub oldest: Option<Timestamp>,
 }
 
-/// The events behind a position of this datacenter's log that are `wanted`: at most `events_max`, and fewer if they are
+/// The events after a position of this datacenter's log that are `wanted`: at most `events_max`, and fewer if they are
 /// far apart.
 ///
 /// # Errors
@@ -124,7 +124,7 @@ pub fn events_behind(
     Ok(page)
 }
 
-/// Counts the events behind a position, within the entries that are read at once.
+/// Counts the events after a position, within the entries that are read at once.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -142,7 +142,7 @@ pub fn event_backlog(
     })
 }
 
-/// The position in front of the first entry that is stamped above a time.
+/// The position before the first entry that is stamped above a time.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -171,9 +171,9 @@ pub fn event_progress(kv: &dyn KvRead) -> Result<Vec<(EventTarget, DeliveryProgr
 /// The entries of this datacenter's log that webhooks still need.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EventHold {
-    /// What the slowest webhook has received.
+    /// The position up to which the slowest webhook has received events.
     received: OriginCursor,
-    /// Up to here entries are removed nevertheless.
+    /// Entries up to this sequence are removed even if a webhook still needs them.
     limit: Sequence,
 }
 
@@ -195,7 +195,7 @@ impl EventHold {
     }
 }
 
-/// What an entry reports; `None` for changes without an event, such as those of locks.
+/// The event of an entry; `None` for changes without an event, such as those of locks.
 fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
     let stamp = entry.stamp;
     let event = |kind, bucket, key, version| {
@@ -203,7 +203,7 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
         Some(ObjectEvent { kind, bucket, key, stamp, version, size, etag })
     };
     match Mutation::decode(&entry.mutation).ok()? {
-        // Nothing happens to an object when it arrives from its old store. Clients can remove it while it does.
+        // The import of an object from its old store causes no event. Clients can remove the object during the import.
         Mutation::Imported { bucket, key, mode, kind: VersionKind::Tombstone, original }
             if !original.is_withdrawn() =>
         {
@@ -237,7 +237,7 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
     }
 }
 
-/// What a change with this stamp has set.
+/// The kind of annotation that the change with this stamp has set.
 fn annotation_of(row: &ObjectVersion, stamp: Stamp) -> Option<EventKind> {
     let annotations = row.body()?.annotations.as_ref()?;
     if let Some(tags) = annotations.tags.as_ref().filter(|tags| tags.stamp == stamp) {

@@ -87,7 +87,7 @@ pub(crate) const MOVED_AT: &[u8] = b"N";
 pub(crate) const DECISIONS: &[u8] = b"A";
 pub(crate) const USAGE: &[u8] = b"B";
 pub(crate) const COUNTED: &[u8] = b"C";
-/// The first of the rows that usage counts: objects and, right behind them, parts.
+/// The first of the rows that usage counts: objects and, directly after them, parts.
 pub(crate) const OBJECTS: &[u8] = b"o";
 /// The end of the rows that usage counts.
 pub(crate) const PARTS_END: &[u8] = b"q";
@@ -168,7 +168,7 @@ pub(crate) fn parse_object(row: &[u8]) -> Option<(&str, bool)> {
     Some((std::str::from_utf8(&rest[..end]).ok()?, is_null))
 }
 
-/// The bucket in a row whose first field it is.
+/// The bucket of a row that has a bucket as its first field.
 pub(crate) fn parse_bucket(row: &[u8]) -> Option<BucketId> {
     Some(BucketId(*row.get(1..)?.first_chunk::<BUCKET_LENGTH>()?))
 }
@@ -337,7 +337,7 @@ pub(crate) fn moved_at(at: Stamp, moved: &[u8]) -> Vec<u8> {
     join(b'N', &[&at.to_bytes(), moved])
 }
 
-/// The stamp and the row of `moved` in one of `moved_at`.
+/// The stamp and the key of the `moved` row, parsed from a row of `moved_at`.
 pub(crate) fn parse_moved_at(row: &[u8]) -> Option<(Stamp, &[u8])> {
     let (stamp, moved) = row.get(1..)?.split_first_chunk::<{ Stamp::LENGTH }>()?;
     Some((Stamp::from_bytes(*stamp).ok()?, moved))
@@ -348,7 +348,7 @@ pub(crate) fn moved_behind(through: Timestamp) -> Vec<u8> {
     join(b'N', &[&through.raw().saturating_add(1).to_be_bytes()])
 }
 
-/// Whether a partition has taken the chunks of a loan of another one.
+/// The row that records whether a partition has taken the chunks that another partition lent.
 pub(crate) fn decision(lent: Stamp, from: PartitionId) -> Vec<u8> {
     join(b'A', &[&lent.to_bytes(), &from.0.to_be_bytes()])
 }

@@ -142,7 +142,7 @@ fn parse(key: &str) -> Result<ObjectKey, IndexError> {
     key.parse().map_err(|_| IndexError::key(key.as_bytes()))
 }
 
-/// A candidate for the current version of a key; of an object, everything that a listing returns.
+/// A candidate for the current version of a key; for an object, it holds everything that a listing returns.
 struct Current {
     place: Stamp,
     kind: CurrentKind,

@@ -24,7 +24,7 @@ use crate::rows::{ChecksumAlgorithm, ObjectVersion, Row, StoredId, VersionId, pl
 pub struct ListedObject {
     pub key: ObjectKey,
     pub stamp: Stamp,
-    /// When it was last modified, since 1970.
+    /// The time of the last modification, in milliseconds since 1970.
     pub modified_ms: u64,
     /// Bytes.
     pub size: u64,
@@ -33,15 +33,16 @@ pub struct ListedObject {
     pub content_type: Option<String>,
     /// `None` is STANDARD.
     pub storage_class: Option<String>,
-    /// The account that wrote it, if that is not the bucket's owner.
+    /// The account that wrote the object, if that is not the bucket's owner.
     pub owner: Option<String>,
     pub checksums: Vec<ListedChecksum>,
-    /// The current one, including changes since the write.
+    /// The current user metadata, including changes since the write.
     pub user_metadata: Vec<(String, String)>,
 }
 
 impl ListedObject {
-    /// As `ObjectVersion::is_imported`: only an imported object was last modified at another time than it was stored.
+    /// As `ObjectVersion::is_imported`: only for an imported object does the modification time differ from the time it
+    /// was stored.
     pub fn is_imported(&self) -> bool {
         self.modified_ms != self.stamp.timestamp.unix_ms()
     }

@@ -1,6 +1,7 @@
-//! What the kept logs say about one row: the evidence where the rows of two datacenters do not show which one is right.
+//! Finds the right content of one row in the kept logs. This is the evidence that is used when the rows of two
+//! datacenters do not show which one is right.
 //!
-//! A log is chained by hashes, and every datacenter has the same entries, so an entry is as good as the row that it
+//! A log is chained by hashes, and every datacenter has the same entries, so an entry is as reliable as the row that it
 //! wrote. Entries that every member has applied are trimmed after a while; then there is no evidence.
 //!
 //! Invariants: a row is only confirmed if the logs of all datacenters reach back to its write, because a later delete
@@ -23,7 +24,7 @@ use crate::rows::{ObjectVersion, VersionId, VersionKind};
 /// Most entries that are read to find later changes of one row.
 const ENTRIES_READ_MAX: usize = 65_536;
 
-/// The row that both datacenters should have; `None` if the logs do not say. `own` is the datacenter of `kv`.
+/// The row that both datacenters should have; `None` if the logs do not determine it. `own` is the datacenter of `kv`.
 pub(crate) fn logged_row(
     kv: &dyn KvRead,
     own: DatacenterId,
@@ -94,7 +95,8 @@ fn origins(kv: &dyn KvRead, own: DatacenterId) -> Result<BTreeSet<DatacenterId>,
 }
 
 /// The newest change of the row that a version is in, as far as the logs are kept: the version itself, or a later one.
-/// Changes that not every member has are kept, unless one is away for long. `None`: too many entries would be read.
+/// Changes that not every member has are kept, unless a member is unreachable for a long time. `None`: too many entries
+/// would be read.
 pub(crate) fn newest_kept(
     kv: &dyn KvRead,
     own: DatacenterId,
@@ -174,7 +176,7 @@ pub(crate) fn log_above(
             None => first.sequence.next(),
         },
     };
-    // Entries at `low` and before are stamped at or below the time, and none at `high` and behind it.
+    // Entries at `low` and before are stamped at or below the time, and none at `high` or after it.
     let (mut low, mut high) = (first.sequence.0, last.0);
     while low + 1 < high {
         let middle = low + (high - low) / 2;

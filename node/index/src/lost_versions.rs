@@ -1,7 +1,7 @@
 //! Versions whose bytes were lost with a datacenter, and what each key falls back to.
 //!
-//! The reclaim queue keeps every superseded version completely until every member has the bytes of its successor. So
-//! behind a version whose bytes were lost there is the one before it, if there was any.
+//! The reclaim queue keeps every superseded version completely until every member has the bytes of its successor. So if
+//! the bytes of a version were lost, the queue still has the previous version, if one existed.
 //!
 //! Invariants: a key falls back to the newest version that is complete; a version is never replaced by one that was
 //! written after it.
@@ -20,11 +20,11 @@ use crate::queries::{collect, decode, scan};
 use crate::reclaim::{ReclaimName, Reclaimable};
 use crate::rows::{ObjectVersion, Original, ReclaimRow, VersionId, VersionKind};
 
-/// The datacenter in the stamps of rows that replace lost versions: they are above the lost write, and below every
-/// write with a later timestamp. No datacenter gets this id.
+/// The datacenter in the stamps of rows that replace lost versions: these stamps are above the lost write, and below
+/// every write with a later timestamp. No datacenter gets this id.
 pub const FALL_BACK_DATACENTER: u8 = DatacenterId::MAX;
 
-/// Most superseded versions of a key that are looked at for a fall-back.
+/// Most superseded versions of a key that are examined for a fall-back.
 const SUPERSEDED_MAX: usize = 1024;
 
 /// A version that is not complete anywhere.
@@ -46,8 +46,8 @@ pub struct LostPage {
     pub next: Option<Vec<u8>>,
 }
 
-/// Searches up to `rows_max` versions of a partition behind `after` for those of which `is_lost` says that a chunk is
-/// not complete anywhere.
+/// Searches up to `rows_max` versions of a partition after the key `after` for versions with a chunk that is not
+/// complete anywhere, according to `is_lost`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -223,7 +223,7 @@ mod tests {
         assert_eq!((etag(&c, "k"), etag(&c, "new")), (numbered(1), None));
         assert_eq!(b.row("k"), c.row("k"));
         assert!(b.row("k").unwrap().modified_ms() <= modified_ms, "it was not modified again");
-        // forgotten-leaves-last: the bytes that are in use again are not among those to delete.
+        // forgotten-leaves-last: the bytes that are in use again are not deleted.
         for group in [&b, &c] {
             let queued = group.rows_of(b'q');
             let is_returned = |value: &[u8]| {

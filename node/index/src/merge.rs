@@ -32,8 +32,8 @@ pub enum Merge {
 /// lost.
 ///
 /// A write or a delete wins over an imported row whatever their stamps are (import-yields): the import can't know what
-/// clients do in other datacenters at the same time. That is no conflict either, because the source still has it. Two
-/// datacenters may also import the same version.
+/// clients do in other datacenters at the same time. That is not a conflict either, because the source still has the
+/// imported version. Two datacenters may also import the same version.
 pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &ObjectVersion) -> Merge {
     let Some(existing) = existing else { return Merge::Incoming { concurrent: false } };
     let lost = |winner: &ObjectVersion, loser: &ObjectVersion| {
@@ -98,7 +98,7 @@ pub struct LostSetting {
 
 /// Merges two rows of one bucket name (bucket-id-from-name). A later incarnation wins, and within one an active bucket
 /// wins over the deletion before it. Concurrent creates of one incarnation are one bucket: its owner is the first
-/// creator, and each of its settings is that of the greatest stamp.
+/// creator, and each setting has the value with the greatest stamp.
 pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) -> BucketMerge {
     let whole = |stored: &StoredBucket| BucketMerge { merged: stored.clone(), lost: None, lost_settings: Vec::new() };
     let Some(existing) = existing else { return whole(incoming) };

@@ -1,8 +1,8 @@
-//! Renaming an object without moving its bytes: the references to its chunks go from one partition to another.
+//! Renaming an object without moving its bytes: the references to its chunks move from one partition to another.
 //!
 //! A chunk belongs to one row, and its bytes are deleted when that row is reclaimed (reclaim-after-all-members). The
-//! old and the new key may be in different partitions, which commit separately. So the old partition lends the
-//! chunks, the new one takes them, which decides, and the old one ends the loan:
+//! old and the new key may be in different partitions, which commit separately. So the old partition lends the chunks.
+//! The new partition takes them, which decides the outcome. The old partition then ends the loan:
 //!
 //! ```text
 //!   old partition                        new partition
@@ -14,12 +14,12 @@
 //! ```
 //!
 //! At each moment at least one of the names shows the whole object; between the last two steps both do, as POSIX allows
-//! for rename. The old one does not count any more then: the bytes go when the new one is deleted. If the coordinator
-//! fails, any node ends the loan: `DecideLoan` returns the decision of the new partition, or makes it "not taken", so
-//! that a late `TakeChunks` is refused (`one-owner-after-a-move`, docs/rules.md).
+//! for rename. During that time the old name no longer owns the bytes: they are deleted when the new name is deleted.
+//! If the coordinator fails, any node ends the loan: `DecideLoan` returns the decision of the new partition, or makes
+//! it "not taken", so that a late `TakeChunks` is refused (`one-owner-after-a-move`, docs/rules.md).
 //!
-//! Loans and decisions exist only in the datacenter that renames. If it is lost, the others complete its renames by the
-//! old names in the log (`old_names`).
+//! Loans and decisions exist only in the datacenter that renames. If that datacenter is lost, the others complete its
+//! renames from the old names in the log (`old_names`).
 //!
 //! Invariants: while a version is lent, and after it was taken, none of its chunks is reclaimed under the old key; each
 //! chunk is in a row of one of the partitions at any time, so that the search for unused needles finds it; a mark stays
@@ -37,10 +37,10 @@ use crate::queries::{collect, decode, read, scan};
 use crate::reclaim::horizon;
 use crate::rows::row;
 
-/// A version whose chunks another partition may take. Only in the datacenter that renames it.
+/// A version whose chunks another partition may take. This row exists only in the datacenter that renames it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoanRow {
-    /// When it was lent: names the loan.
+    /// The stamp at which the version was lent. It identifies the loan.
     pub lent: Stamp,
     /// The new key, in the same bucket.
     pub to: ObjectKey,
@@ -57,28 +57,29 @@ pub struct MovedRow {
     pub chunks: Vec<ChunkRef>,
 }
 
-/// Whether a partition has taken what was lent to it.
+/// Whether a partition has taken the chunks that were lent to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DecisionRow {
-    /// The stamp of the object under its new key; `None`: it can't be taken any more.
+    /// The stamp of the object under its new key; `None`: the chunks can no longer be taken.
     pub taken: Option<Stamp>,
 }
 
-/// How long a decision is kept behind the horizon: the partition of the old key may be without a majority for so long.
+/// How long a decision is kept after the horizon has passed it. The partition of the old key may be without a majority
+/// for this long.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
 row!(LoanRow, LoanRow, 1);
 row!(MovedRow, MovedRow, 1);
 row!(DecisionRow, DecisionRow, 1);
 
-/// Names a loan for the partition that may take it.
+/// Identifies a loan for the partition that may take it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoanName {
     pub from: PartitionId,
     pub lent: Stamp,
 }
 
-/// What the partition of the new key says about a loan.
+/// The decision about a loan, made by the partition of the new key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LoanDecision {
     /// The new key has the chunks, by the write with this stamp.
@@ -100,7 +101,7 @@ impl From<DecisionRow> for LoanDecision {
 pub struct OpenLoan {
     pub bucket: BucketId,
     pub key: ObjectKey,
-    /// Of the version.
+    /// The stamp of the version.
     pub version: Stamp,
     pub row: LoanRow,
 }
@@ -147,7 +148,8 @@ pub(crate) fn has_moves(kv: &dyn KvRead) -> Result<bool, IndexError> {
     Ok(!collect(kv, keys::LOANS, &keys::successor(keys::MOVED.to_vec()), 1, |_, _| Ok(Some(())))?.is_empty())
 }
 
-/// The chunks that another key has, or may get, of the versions of `key` that were written within `ms` of this one.
+/// The chunks that are lent or moved to another key, from the versions of `key` that were written within `ms` of this
+/// one.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -172,20 +174,20 @@ pub(crate) fn chunks_elsewhere(
     Ok(chunks)
 }
 
-/// Up to where the marks and the decisions of old moves can be removed, as the ends of their ranges.
+/// The ends of the key ranges in which the marks and the decisions of old moves can be removed.
 pub(crate) struct OldMoves {
     pub(crate) marks_end: Vec<u8>,
     pub(crate) decisions_end: Vec<u8>,
 }
 
 impl OldMoves {
-    /// `settled`: every member has applied all that was written up to there, and all that was concurrent with it.
+    /// `settled`: every member has applied all writes up to this time, and all writes that were concurrent with them.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row is damaged.
     pub(crate) fn read(kv: &dyn KvRead, settled: Timestamp) -> Result<Self, IndexError> {
         let horizon = horizon(kv)?;
-        // The old version may still be in the reclaim queue. Behind `settled` it can't arrive again.
+        // The old version may still be in the reclaim queue. Once `settled` has passed it, it can't arrive again.
         let mut marks_through = horizon.min(settled);
         scan(kv, keys::RECLAIM, &keys::reclaim_behind(marks_through), |row, _| {
             let (superseding, ..) = keys::parse_reclaim(row).ok_or_else(|| IndexError::key(row))?;

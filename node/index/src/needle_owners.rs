@@ -1,6 +1,6 @@
-//! Finds the objects whose bytes are in given needles, to name what is lost with a damaged one.
+//! Finds the objects whose bytes are in given needles, to report which objects are lost with a damaged needle.
 //!
-//! No index leads from a needle to its object, so this reads every object of a partition. It is for rare reports only.
+//! No index maps a needle to its object, so this reads every object of a partition. It is for rare reports only.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub struct NeedleOwner {
 /// The owners of these needles in one partition, at most `limit`.
 ///
 /// # Errors
-/// Those of the store.
+/// The errors of the store.
 pub fn needle_owners(
     kv: &dyn KvRead,
     needles: &BTreeSet<(VolumeId, NeedleKey)>,
@@ -32,7 +32,7 @@ pub fn needle_owners(
 ) -> Result<Vec<NeedleOwner>, IndexError> {
     let mut owners = Vec::new();
     scan(kv, keys::OBJECTS, &keys::successor(keys::OBJECTS.to_vec()), |row, value| {
-        // A damaged row must not keep the owners of other needles from being named.
+        // A damaged row must not keep the owners of other needles from being reported.
         let Ok(version) = decode::<ObjectVersion>(row, value) else { return Ok(Step::Next) };
         let Some((bucket, key)) = keys::parse_object_name(row) else { return Ok(Step::Next) };
         for chunk in version.body().iter().flat_map(|body| &body.chunks) {

@@ -28,7 +28,8 @@ use crate::moves::MovedRow;
 use crate::queries::{collect, decode, read, state};
 use crate::rows::{ObjectVersion, VersionId, row};
 
-/// Most old names of an object. One that is renamed more often while another datacenter is away is copied.
+/// Most old names of an object. An object that is renamed more often while another datacenter is unreachable is copied
+/// instead.
 const OLD_NAMES_MAX: usize = 16;
 
 /// A version whose chunks belong to another key of its bucket.
@@ -40,10 +41,10 @@ pub struct OldName {
     pub origin: OriginCursor,
 }
 
-/// A rename of which this partition has the new name.
+/// A rename whose new name is in this partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenameRow {
-    /// Of the log that contains the new name.
+    /// The incarnation of the log that contains the new name.
     pub incarnation: Incarnation,
     pub bucket: BucketId,
     /// The oldest first.
@@ -56,7 +57,7 @@ row!(RenameRow, RenameRow, 1);
 /// A rename whose old names some datacenter may still have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenRename {
-    /// Of the object under its new name.
+    /// The stamp of the object under its new name.
     pub stamp: Stamp,
     pub row: RenameRow,
 }
@@ -147,7 +148,7 @@ pub fn removed_at(kv: &dyn KvRead, bucket: BucketId, name: &OldName) -> Result<O
 /// An old name that a rename has removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovedName {
-    /// Of the entry that removed it.
+    /// The stamp of the entry that removed the name.
     pub removed: Stamp,
     pub bucket: BucketId,
     pub key: ObjectKey,

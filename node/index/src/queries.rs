@@ -96,7 +96,7 @@ pub(crate) fn null_version(
     stored_version(kv, &keys::object_null(bucket, key))
 }
 
-/// The version that belongs to an object's row. A tombstone is there or in its separate place.
+/// The version that belongs to an object's row. A tombstone is stored in that row or in its separate location.
 fn stored_version(kv: &dyn KvRead, row: &[u8]) -> Result<Option<ObjectVersion>, IndexError> {
     match read(kv, row)? {
         Some(version) => Ok(Some(version)),
@@ -166,8 +166,8 @@ pub(crate) fn newest_version_without(
     Ok(newest.into_iter().next())
 }
 
-/// The current one of the null version and the newest other version: the one with the greater place. A tombstone only
-/// hides the null version, so any other version wins.
+/// Chooses the current version between the null version and the newest other version: the greater place wins. A
+/// tombstone only hides the null version, so any other version wins.
 pub(crate) fn current<V: Borrow<ObjectVersion>>(null: Option<V>, newest: Option<V>) -> Option<V> {
     match (null, newest) {
         (Some(null), Some(newest)) => {
@@ -252,8 +252,8 @@ pub fn imported_at(
     Ok(found)
 }
 
-/// The ids at their source of those imported versions of a key that clients have removed during the import; `null` for
-/// the null version.
+/// The original ids of the imported versions of a key that clients have removed during the import; `null` for the null
+/// version.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -382,7 +382,7 @@ pub fn bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option<BucketRow>, I
     Ok(stored_bucket(kv, name)?.map(|stored| stored.row))
 }
 
-/// The row of the bucket with this id, unless its name has a later bucket; it may be deleted.
+/// The row of the bucket with this id, unless a later bucket has its name. The bucket may be deleted.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -483,7 +483,7 @@ pub fn groups(kv: &dyn KvRead) -> Result<Vec<GroupRow>, IndexError> {
     })
 }
 
-/// The row of a datacenter. One of the first datacenters has none until it changes: it is a member.
+/// The row of a datacenter. A founding datacenter has no row until its state changes, and is a member until then.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
@@ -534,8 +534,8 @@ pub fn log_head(kv: &dyn KvRead, own: DatacenterId) -> Result<LogHead, IndexErro
     Ok(LogHead { position, closed: state.closed })
 }
 
-/// The first sequence still kept of an origin's log; the next one if it has no entries. A log keeps its last entry, and
-/// one without entries never had any, or is behind a copied state.
+/// The first sequence that is still kept in an origin's log, or the next sequence if the log has no entries. A log
+/// keeps its last entry, so an empty log either never had entries or starts after a copied state.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -555,8 +555,8 @@ pub(crate) fn trimmed(kv: &dyn KvRead, origin: DatacenterId) -> Result<Option<Cu
     read(kv, &keys::log_trimmed(origin))
 }
 
-/// The rows of an origin's log that are kept: `[start, end)`. The start is known, so that no scan has to pass what was
-/// removed.
+/// The rows of an origin's log that are kept: `[start, end)`. The start is known, so that no scan has to skip over
+/// removed rows.
 pub(crate) fn kept_log(kv: &dyn KvRead, origin: DatacenterId) -> Result<(Vec<u8>, Vec<u8>), IndexError> {
     let (start, end) = keys::log_of(origin);
     let trimmed = trimmed(kv, origin)?.map(|Cursor { position, .. }| position);
@@ -677,8 +677,8 @@ pub(crate) fn unreleased(row: &StableRow, origin: DatacenterId) -> (Vec<u8>, Vec
     (keys::log(origin, released.incarnation, released.sequence.next()), keys::log_of(origin).1)
 }
 
-/// Whether `Command::Stable(times)` would change more here than the times. It reads the next entry of each log and the
-/// next superseded row, so that no command is committed when nothing is due.
+/// Whether `Command::Stable(times)` would change anything here other than the times. It reads the next entry of each
+/// log and the next superseded row, so that no command is committed when nothing is due.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -1,4 +1,5 @@
-//! Reads of what a partition may remove: superseded rows with their chunks, and log entries that every member has.
+//! Queries for the data that a partition may remove: superseded rows with their chunks, and log entries that every
+//! member has.
 //!
 //! A datacenter deletes the needles of the rows that `reclaimable_after` returns, as far as it owns them, and then
 //! drops the rows with `Command::Reclaimed`.
@@ -26,7 +27,7 @@ use crate::rows::{ObjectVersion, Part, ReclaimRow, VersionId};
 /// Versions of one key written within this time of each other may come from one request whose outcome was forgotten.
 const RETRIES_MS_MAX: u64 = 60_000;
 
-/// What a row of the reclaim queue was before.
+/// What a row of the reclaim queue was before it was superseded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Superseded {
     /// A version with this stamp.
@@ -114,8 +115,9 @@ pub fn reclaimable_planted(plant: impl Plant, kv: &dyn KvRead, limit: usize) -> 
     superseded_after(kv, None, through, limit)
 }
 
-/// `reclaimable` behind a row, of rows whose successors are stamped at or below `through`. Without versions that are
-/// lent to another key, or were renamed after `through`: their chunks may come back.
+/// Like `reclaimable`, but starts after a row, and returns only rows whose successors are stamped at or below
+/// `through`. Omits versions that are lent to another key, or were renamed after `through`: their chunks may be used
+/// again.
 ///
 /// # Errors
 /// As `reclaimable`.
@@ -137,8 +139,8 @@ pub fn reclaimable_after(
     superseded(kv, after, through.min(stable(kv)?.data), limit, &may_come_back)
 }
 
-/// Up to `limit` superseded rows behind `after` whose successors are stamped at or below `through`, in the order of
-/// those stamps, whether they are reclaimable or not.
+/// Up to `limit` superseded rows after the row `after` whose successors are stamped at or below `through`, in the order
+/// of those stamps, whether they are reclaimable or not.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -169,7 +171,7 @@ fn superseded(
 /// Finds the needles of reclaimable rows that are still in use, in one view of a partition.
 pub struct LiveChunks<'v> {
     kv: &'v dyn KvRead,
-    /// Without renames, each row costs two scans less.
+    /// Without renames, each row costs two fewer scans.
     has_moves: bool,
 }
 
@@ -284,8 +286,8 @@ pub fn has_separate_tombstones(kv: &dyn KvRead) -> Result<bool, IndexError> {
     Ok(kv.get(keys::SEPARATE_TOMBSTONES)?.is_some())
 }
 
-/// How far each log can be trimmed if its last `kept` released entries stay: those with at least half a command's
-/// entries to remove.
+/// How far each log can be trimmed if its last `kept` released entries are kept. Lists only logs in which at least half
+/// as many entries are due as one command removes.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -29,7 +29,7 @@ use crate::lost_versions::FALL_BACK_DATACENTER;
 pub struct PartSize {
     pub number: u16,
     pub size: u64,
-    /// The part's own checksum, with the algorithm of the object's; raw.
+    /// The raw checksum of the part, with the same algorithm as the object's checksum.
     pub checksum: Option<Vec<u8>>,
 }
 
@@ -105,7 +105,8 @@ pub enum VersionMode {
     Versioned,
     /// Like `Null`, but a delete replaces the null version with a marker (a bucket whose versioning is suspended).
     Suspended,
-    /// An imported version, which gets this place among the versions of its key instead of one by its stamp.
+    /// An imported version, which gets this place among the versions of its key instead of a place derived from its
+    /// stamp.
     At(Stamp),
 }
 
@@ -129,7 +130,7 @@ pub enum VersionId {
 }
 
 impl VersionId {
-    /// Whether an import gave it its place: no write has such a stamp.
+    /// Whether an import assigned the version's place. No write has such a stamp.
     pub fn is_imported(self) -> bool {
         matches!(self, VersionId::Stamp(place) if place.timestamp < IMPORTED_PLACES_END)
     }
@@ -200,13 +201,14 @@ impl VersionKind {
     }
 }
 
-/// What an imported version had at its source. Clients see it instead of what derives from the stamp.
+/// The id and modification time that an imported version had at its source. Clients see them instead of the values that
+/// derive from the stamp.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Original {
-    /// When it was last modified, since 1970.
+    /// The time of the last modification, in milliseconds since 1970.
     pub modified_ms: Option<u64>,
-    /// Not in the form of a `VersionId`: such a name finds only versions that were written here. Empty only in the
-    /// tombstone of a version that an import has removed.
+    /// The id at the source. It never has the form of a `VersionId`, because such an id finds only versions that were
+    /// written here. Empty only in the tombstone of a version that an import has removed.
     pub version_id: Option<String>,
 }
 
@@ -227,7 +229,7 @@ impl Original {
 pub struct ObjectVersion {
     pub stamp: Stamp,
     pub version: VersionId,
-    /// Only of an imported version.
+    /// Set only for an imported version.
     pub original: Option<Box<Original>>,
     pub kind: VersionKind,
     /// The position of its entry in the log of `stamp.datacenter`.
@@ -238,7 +240,7 @@ pub struct ObjectVersion {
 }
 
 impl ObjectVersion {
-    /// When clients see it as last modified, since 1970.
+    /// The modification time that clients see, in milliseconds since 1970.
     pub fn modified_ms(&self) -> u64 {
         let original = self.original.as_ref().and_then(|original| original.modified_ms);
         original.unwrap_or_else(|| self.stamp.timestamp.unix_ms())
@@ -251,8 +253,8 @@ impl ObjectVersion {
         place_of(self.stamp, self.version, original)
     }
 
-    /// Whether an import wrote or removed it, and no client since (import-yields). Other tombstones of imported versions
-    /// are deletes of clients, and a fall-back takes the place of a write.
+    /// Whether an import wrote or removed this version, and no client has changed it since (import-yields). Other
+    /// tombstones of imported versions are deletes of clients, and a fall-back takes the place of a write.
     pub fn is_imported(&self) -> bool {
         let is_fall_back = self.stamp.datacenter.get() == FALL_BACK_DATACENTER;
         let original = self.original.as_ref().filter(|_| !is_fall_back);
@@ -260,7 +262,7 @@ impl ObjectVersion {
     }
 
     /// Whether it is the tombstone of a version that a client removed while its bucket was being imported. The import
-    /// must find it however late it comes (import-yields).
+    /// must find this tombstone however late it reaches the key (import-yields).
     pub(crate) fn is_removal_during_import(&self) -> bool {
         self.kind == VersionKind::Tombstone && self.original.is_some() && !self.is_imported()
     }
@@ -281,8 +283,8 @@ impl ObjectVersion {
     }
 }
 
-/// `ObjectVersion::place` from its parts. A null version has no place in its key, so that of an imported one follows
-/// from its original time.
+/// `ObjectVersion::place` from its parts. A null version has no place in its key, so the place of an imported null
+/// version follows from its original time.
 pub(crate) fn place_of(stamp: Stamp, version: VersionId, original_ms: Option<u64>) -> Stamp {
     match (version, original_ms) {
         (VersionId::Stamp(place), _) => place,
@@ -298,18 +300,20 @@ const PLACED_MS_MAX: u64 = (1 << 42) - 1;
 const IMPORTED_PLACES_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) << RANK_BITS);
 
 /// The place of a version that was last modified at `modified_ms` since 1970; `rank` orders those of one key with the
-/// same time, beginning at 1 with the oldest. It is always the same, so that a version is imported once however often
-/// that is tried.
+/// same time, beginning at 1 with the oldest. The place is deterministic, so a version is imported once however often
+/// the import is retried.
 ///
-/// All places are below the stamps of August 2024, when no cluster existed: they never meet the stamp of a write.
+/// All places are below the stamps of August 2024, when no cluster existed: they never collide with the stamp of a
+/// write.
 pub fn imported_place(modified_ms: u64, rank: u16) -> Stamp {
     let rank = u64::from(rank).min((1 << RANK_BITS) - 1);
     let timestamp = Timestamp::from_raw((modified_ms.min(PLACED_MS_MAX) << RANK_BITS) | rank);
     Stamp::new(timestamp, DatacenterId::new(1).expect("1 is an id"))
 }
 
-/// The stored form of a row's `version` and `original`. The first two are those of `VersionId`, so that rows without an
-/// original have the same bytes as before there were any. The others are written from feature level 2 on.
+/// The stored form of a row's `version` and `original`. The first two variants are those of `VersionId`, so that rows
+/// without an original have the same bytes as before originals were introduced. The others are written from feature
+/// level 2 on.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum StoredId<O> {
     Null,
@@ -442,12 +446,12 @@ pub struct WriteFreezeAttempt {
     pub attempt: RequestId,
 }
 
-/// The datacenter that takes a bucket's writes, as set by a change in the catalog (home-takes-all-writes).
+/// The datacenter that accepts a bucket's writes, as set by a change in the catalog (home-takes-all-writes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketHome {
     /// The stamp of the change: the greatest one wins.
     pub changed: Stamp,
-    /// `None`: in every datacenter.
+    /// `None`: every datacenter accepts the writes.
     pub datacenter: Option<DatacenterId>,
 }
 
@@ -459,7 +463,7 @@ pub struct BucketHome {
 pub struct WriteFreezeRow {
     /// In ascending order.
     pub attempts: Vec<WriteFreezeAttempt>,
-    /// `None`: the bucket never had one.
+    /// `None`: the bucket never had a home.
     pub home: Option<BucketHome>,
 }
 
@@ -500,8 +504,8 @@ pub struct PartitionState {
     pub versioned_buckets: u32,
     /// Number of tombstones in rows.
     pub tombstones: u64,
-    /// The partition is being copied from another datacenter and misses rows, so an apply does not have to read its
-    /// `CopyRow`. It is the version of the record.
+    /// The partition is being copied from another datacenter and is missing rows. With this flag, an apply does not
+    /// have to read the `CopyRow`. The flag is stored as the version of the record.
     #[serde(skip)]
     pub is_incomplete: bool,
 }

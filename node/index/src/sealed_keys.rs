@@ -1,6 +1,6 @@
 //! Finds the objects whose data keys are sealed under a given version of the cluster key, so that it can be retired.
 //!
-//! No index leads from a version to its objects, so this reads every object of a partition. Retiring a key is rare.
+//! No index maps a key version to its objects, so this reads every object of a partition. Retiring a key is rare.
 
 use meridian_types::{BucketId, ObjectKey};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use crate::kv::{KvRead, Step};
 use crate::queries::{decode, scan};
 use crate::rows::{ObjectVersion, ReclaimRow, UploadRow};
 
-/// What one partition has under the wanted version.
+/// The objects of one partition that are sealed under the wanted key version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedObjects {
     /// Versions of objects, and uploads in progress.

@@ -227,7 +227,7 @@ impl Group {
         }
     }
 
-    /// Takes back what `source` has of this datacenter's own log.
+    /// Recovers the entries of this datacenter's own log that `source` has.
     pub(crate) fn pull_own(&mut self, source: &Group) {
         let head = self.head_of(self.machine.datacenter);
         let cursor = Cursor { position: head.position, applied_through: head.closed };

@@ -1,8 +1,8 @@
 //! Usage: how many objects, versions and parts each bucket stores in a partition, and their bytes.
 //!
 //! `apply` changes the counts in the same write set as the rows that they count. A partition that an earlier release
-//! wrote has none: `Command::CountUsage` counts its rows in steps, in the order of their keys, while clients write. A
-//! row in the part that is counted changes the counts, and any other one is counted when the steps reach it.
+//! wrote has no counts: `Command::CountUsage` counts its rows in steps, in the order of their keys, while clients
+//! write. A change of a row in the counted part updates the counts. Any other row is counted when the steps reach it.
 //!
 //! Invariant: the counts always equal the rows in the counted part (usage-equals-rows, `miscounted`).
 
@@ -17,7 +17,7 @@ use crate::kv::{KvRead, Step};
 use crate::queries::{collect, decode, object, read, scan};
 use crate::rows::{ObjectVersion, Part, row};
 
-/// Things of one kind, and the sum of their sizes.
+/// A number of items of one kind, and the sum of their sizes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
     pub count: u64,
@@ -86,7 +86,7 @@ impl std::ops::Add for Usage {
     }
 }
 
-/// How far the rows are counted: those below this key are.
+/// The progress of counting: the rows below this key are counted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Counted {
     pub(crate) below: Vec<u8>,
@@ -127,7 +127,7 @@ pub fn usage(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> {
     Ok(rows.into_iter().collect())
 }
 
-/// Counts up to `rows_max` rows from `start` on, as far as `counts` accepts their keys. Returns the key behind the last
+/// Counts up to `rows_max` rows from `start` on, as far as `counts` accepts their keys. Returns the key after the last
 /// row that was read.
 pub(crate) fn count_rows(
     kv: &dyn KvRead,
@@ -148,7 +148,7 @@ pub(crate) fn count_rows(
             let key: Option<ObjectKey> = keys::parse_object(row).and_then(|(key, _)| key.parse().ok());
             let key = key.ok_or_else(|| IndexError::key(row))?;
             if last_key.as_ref().is_none_or(|(of, last)| (*of, last) != (bucket, &key)) {
-                // The current object counts with the first row that its key can have.
+                // The current object is counted together with the first possible row of its key.
                 let current = if counts(&keys::object_null(bucket, &key)) { object(kv, bucket, &key)? } else { None };
                 current.iter().filter_map(ObjectVersion::body).for_each(|body| of_bucket.objects.add(body.size));
                 last_key = Some((bucket, key));
@@ -166,8 +166,8 @@ pub(crate) fn count_rows(
     Ok((found, below))
 }
 
-/// A bucket whose counts differ from its rows: the counts, and what the rows say. For tests and the simulation, because
-/// it reads all rows.
+/// A bucket whose counts differ from its rows: the stored counts, and the counts computed from the rows. For tests and
+/// the simulation, because it reads all rows.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -74,9 +74,9 @@ pub enum UserState {
 pub enum MemberKind {
     #[default]
     User,
-    /// Of an account; has policies and no keys. Its members list its id in their `groups`.
+    /// A group of an account. It has policies and no keys. Its members list its id in their `groups`.
     Group,
-    /// Of an account; callers that its trust policy allows may assume it.
+    /// A role of an account. Callers that its trust policy allows may assume it.
     Role,
     /// A policy that an account manages.
     Policy,
@@ -100,7 +100,7 @@ pub struct Profile {
     /// The IAM path: begins and ends with a slash. Empty for rows created through the admin API.
     pub path: String,
     pub tags: BTreeMap<String, String>,
-    /// Of roles and managed policies.
+    /// The description of a role or a managed policy.
     pub description: Option<String>,
     /// The trust policy of a role, the document of a managed policy, or the quota of an account.
     pub document: Option<String>,

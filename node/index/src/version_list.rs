@@ -19,7 +19,8 @@ pub struct VersionListQuery {
     pub prefix: String,
     /// Keys that contain it after the prefix are rolled up into one common prefix. Empty is the same as none.
     pub delimiter: Option<String>,
-    /// Exclusive: keys and common prefixes above it; with a place also the versions of the same key below it.
+    /// Exclusive: only keys and common prefixes above it are listed. If a place is given, the versions of the same key
+    /// below that place are listed too.
     pub after: Option<(String, Option<Stamp>)>,
     /// Most versions and common prefixes together. Zero gives an empty page that is not truncated.
     pub limit: usize,

@@ -66,7 +66,7 @@ pub struct WriteFreezePage {
 }
 
 /// At most `limit` open write freezes after `after`, by bucket id: those that attempts hold, except for buckets that
-/// are known to be deleted. Costs one read if there is none, however many there were.
+/// are known to be deleted. Costs one read if there is none, however many existed earlier.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

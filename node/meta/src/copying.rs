@@ -1,7 +1,7 @@
 //! Copies of partitions from other datacenters, and logs that are cut although not every member has them
 //! (absence-is-merged, trim-the-released).
 //!
-//! Invariant: what a part contains is merged by one committed command, which also records how far the copy is.
+//! Invariant: the rows of a part are merged by one committed command, which also records the progress of the copy.
 
 use meridian_index::{Command, CopiedPart, CopyPhase, CopyReason, CopyRow, Response};
 use meridian_replicator::OriginCursor;
@@ -11,8 +11,8 @@ use crate::proposer::EntryCommand;
 use crate::{Meta, MetaError};
 
 impl Meta {
-    /// Begins to copy a partition, whichever node leads it. A copy in progress for the same reason is
-    /// continued, unless it is to begin `again`.
+    /// Begins to copy a partition, whichever node leads it. A copy in progress for the same reason is continued, unless
+    /// `again` is set.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -26,8 +26,8 @@ impl Meta {
         self.slot(partition)?.start_copy(reason, began, again).await
     }
 
-    /// Merges rows of another datacenter, in a partition that this node leads. Returns how far the copy is; the second
-    /// value is why the rows were refused.
+    /// Merges rows of another datacenter, in a partition that this node leads. Returns the progress of the copy, and
+    /// the reason if the rows were refused.
     ///
     /// # Errors
     /// As `apply_remote`.

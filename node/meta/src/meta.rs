@@ -97,7 +97,7 @@ struct Inner {
 impl Meta {
     /// Starts (or bootstraps) the groups that this node has a replica of, with their proposers. Leaders are elected in
     /// the background: see `ready`. Call `apply_plan` once the committed plan is known: a node that joins has no
-    /// replicas before.
+    /// replicas before that call.
     ///
     /// # Errors
     /// `Unavailable` when a group does not start, `Damaged` when its state cannot be read.
@@ -158,12 +158,13 @@ impl Meta {
         Ok(Meta { inner: Arc::new(Inner { host, slots, partitions, plan, advanced, activity, stop, tasks }) })
     }
 
-    /// Has the groups follow the committed plan: this node starts the replicas that it should have, changes the members
-    /// of the groups that it leads, and deletes the replicas that it has left. Returns at once; what fails is tried
-    /// again. To be called after the start and whenever the plan has changed; the same plan again changes nothing.
+    /// Makes the groups follow the committed plan: this node starts the replicas that it should have, changes the
+    /// members of the groups that it leads, and deletes the replicas that it has left. Returns at once; failed steps
+    /// are retried. Call it after the start and whenever the plan has changed. Applying the same plan again changes
+    /// nothing.
     ///
     /// # Panics
-    /// When the plan has another number of partitions than the cluster.
+    /// When the plan has a different number of partitions than the cluster.
     pub fn apply_plan(&self, plan: &GroupPlan) {
         self.inner.plan.send_replace(Some(Arc::new(self.members(plan))));
     }
@@ -420,7 +421,7 @@ impl Meta {
         self.command(partition, Command::ForgetRenames { stamps }, "completed renames").await.map(drop)
     }
 
-    /// Proposes a command whose response is `Done`, or says whether more is due.
+    /// Proposes a command whose response is `Done`, or reports whether more is due.
     pub(crate) async fn command(
         &self,
         partition: PartitionId,
@@ -468,7 +469,8 @@ impl Meta {
         self.inner.advanced.subscribe()
     }
 
-    /// A counter of what this node has applied in one partition; while it stays the same, nothing has changed.
+    /// A counter that grows as this node applies commands in one partition; while it stays the same, nothing has
+    /// changed.
     ///
     /// # Errors
     /// `NoSuchPartition`.

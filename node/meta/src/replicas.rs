@@ -1,10 +1,11 @@
-//! Which partitions have a replica on this node, while the plan of the raft groups changes.
+//! Tracks which partitions have a replica on this node while the plan of the raft groups changes.
 //!
 //! A new replica is used for reads and proposals once it has caught up; until then the partition is reached through the
 //! other nodes, as without a replica. A replica that the plan no longer names takes part until its group has committed
-//! a change without this node. Then calls go to the other nodes, those in progress end, and its rows are deleted.
+//! a change without this node. Then new calls go to the other nodes, the calls in progress finish, and the replica's
+//! rows are deleted.
 //!
-//! Invariants: only `Follower` starts and removes replicas after the start; what fails is tried again; a partition
+//! Invariants: only `Follower` starts and removes replicas after the start; failed steps are retried; a partition
 //! always has a slot.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,9 +26,9 @@ use crate::closing::stopped;
 use crate::proposer::Proposer;
 use crate::slot::{PROPOSALS_WAITING_MAX, Slot};
 
-/// How often replicas that join or leave are looked at.
+/// How often replicas that join or leave are checked.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
-/// How long one look waits for a new replica to be as recent as its leader.
+/// How long one check waits for a new replica to catch up with its leader.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(250);
 
 /// The partitions in their order, then the catalog.
@@ -57,7 +58,7 @@ impl Slots {
     }
 }
 
-/// What a replica needs of its node.
+/// The resources of the node that a replica needs.
 #[derive(Clone)]
 pub(crate) struct Starter {
     pub(crate) datacenter: DatacenterId,
@@ -94,7 +95,7 @@ impl Starter {
         Arc::new(Slot::new(partition, route, None, self.wait))
     }
 
-    /// Lets a group that has just been started take proposals.
+    /// Lets a group that has just been started accept proposals.
     pub(crate) fn serve(
         &self,
         partition: PartitionId,
@@ -127,16 +128,16 @@ impl Starter {
 /// The members of each group, in the order of the slots.
 pub(crate) type Plan = Vec<GroupMembers>;
 
-/// Has the replicas of this node follow the plan.
+/// Makes the replicas of this node follow the plan.
 pub(crate) struct Follower {
     pub(crate) starter: Starter,
     pub(crate) slots: Arc<Slots>,
-    /// `None` until the plan is known that holds after the start.
+    /// `None` after the start, until the current plan is known.
     pub(crate) plan: watch::Receiver<Option<Arc<Plan>>>,
     pub(crate) partitions: Vec<PartitionId>,
-    /// The plan that the routes know.
+    /// The plan that the routes currently use.
     pub(crate) routed: Plan,
-    /// Those that run, with those that are catching up and not in their slots yet.
+    /// The running replicas, including those that are catching up and are not in their slots yet.
     pub(crate) replicas: BTreeMap<PartitionId, Replica>,
     /// Partitions whose rows are to be deleted here.
     pub(crate) leaving: BTreeSet<PartitionId>,
@@ -163,7 +164,7 @@ impl Follower {
         }
     }
 
-    /// Returns whether every replica is where the plan has it.
+    /// Returns whether every replica is where the plan places it.
     async fn follow_plan(&mut self, stop: &mut watch::Receiver<bool>) -> bool {
         let Some(plan) = self.plan.borrow_and_update().clone() else { return true };
         let node = self.starter.host.node();
@@ -248,7 +249,7 @@ impl Follower {
             self.slots.replace(index, self.starter.remote(partition, members));
             let Replica { slot, mut proposer, following } = replica;
             drop(slot);
-            // It ends with the last call that uses the old slot, and each call has a time limit.
+            // The proposer ends with the last call that uses the old slot, and each call has a time limit.
             if tokio::time::timeout(self.starter.wait * 2, &mut proposer).await.is_err() {
                 proposer.abort();
             }

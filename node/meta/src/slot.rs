@@ -81,8 +81,8 @@ impl Slot {
         failure.map_or(Ok(()), |reason| Err(MetaError::DiskFailed { partition: self.partition, reason }))
     }
 
-    /// full-disk-keeps-metadata: what the disk of this leader has no room for is refused at once. Another node may lead
-    /// soon, so the caller may try again.
+    /// full-disk-keeps-metadata: a proposal is refused at once if the disk of this leader has no room for it. Another
+    /// node may lead soon, so the caller may try again.
     fn check_room(&self, adds_data: bool) -> Result<(), MetaError> {
         let reason = match self.route.here().map_or(Room::Metadata, Group::room) {
             Room::Metadata => return Ok(()),
@@ -217,7 +217,7 @@ impl Slot {
         }
     }
 
-    /// Starts a new incarnation of the log, also at a leader on another node.
+    /// Starts a new incarnation of the log, even if the leader is on another node.
     pub(crate) async fn raise_incarnation(&self, to: Incarnation) -> Result<(), MetaError> {
         if self.is_led_elsewhere() {
             return match self.forward(&Request::RaiseIncarnation { to }).await? {
@@ -306,7 +306,7 @@ impl Slot {
         let partition = self.partition;
         let unavailable = |reason: &str| MetaError::Unavailable { partition, reason: reason.to_owned() };
         self.check_disk()?; // before waiting for a group that has stopped
-        // Every node follows the catalog, and its callers go on with the local replica.
+        // Every node replicates the catalog, and callers continue with the local replica after the read.
         let view = match partition.is_catalog() {
             true => self.route.read(self.wait).await,
             false => self.route.read_here_or_at_leader(self.wait).await,

@@ -1,7 +1,7 @@
 //! The kernels of the hot paths, each alone and without any I/O. `examples/kernels.rs` runs them.
 //!
 //! Invariants: after `prepare` each run of a kernel does the same work, so that the difference between 2 N runs and N
-//! is the cost of N; each checks its result, so that nothing is optimised away.
+//! is the cost of N runs. Each kernel checks its result, so that nothing is optimised away.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,13 +1,13 @@
-//! `x-meridian-ack: remote`: a response that waits until other datacenters have what was written, entry and bytes
+//! `x-meridian-ack: remote`: the response to a write waits until other datacenters have its log entry and its bytes
 //! (remote-ack-needs-bytes).
 //!
-//! A request's `RequestTrace` has what it wrote and where its bytes are. The gateways call `await_ack` with it before
-//! they respond with success. The bytes are awaited in every datacenter that mirrors one of the volumes. A mutation
-//! without bytes is awaited in as many other datacenters as the bucket's code names, at least one.
+//! A request's `RequestTrace` records its writes and the location of their bytes. The gateways call `await_ack` with
+//! the trace before they respond with success. The bytes are awaited in every datacenter that mirrors one of the
+//! volumes. A mutation without bytes is awaited in as many other datacenters as the bucket's code names, at least one.
 //!
-//! Invariants: the write is durable here before the wait begins, and stands whatever the result of the wait is; a write
-//! that would have no copy elsewhere is refused before any byte of it is accepted; a datacenter counts only by its own
-//! report.
+//! Invariants: the write is durable here before the wait begins, and is kept whatever the result of the wait is; a
+//! write that would have no copy elsewhere is refused before any byte of it is accepted; a datacenter counts as having
+//! the write only if it reports that itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,11 +30,11 @@ pub enum Ack {
     Remote,
 }
 
-/// The most writes at once whose responses wait for other datacenters: each holds its connection that long.
+/// The maximum number of writes that wait for other datacenters at once. Each holds its connection while it waits.
 pub(crate) const REMOTE_WAITS_MAX: usize = 1024;
 
-/// What a request waits for, and its slot among the waiting writes, which it takes before it writes anything and holds
-/// until its response.
+/// The acknowledgement that a request waits for, and its slot among the waiting writes. The request acquires the slot
+/// before it writes anything and holds it until the response.
 #[derive(Debug, Default)]
 pub struct AckTurn {
     ack: Ack,
@@ -47,12 +47,12 @@ impl AckTurn {
     }
 }
 
-/// What one request wrote, for the wait of its response.
+/// The writes of one request, which its response may have to wait for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Written {
     /// The volumes of its chunks.
     pub(crate) volumes: BTreeSet<VolumeId>,
-    /// The greatest x of the codes of the buckets that it touched.
+    /// The greatest x (copies in other datacenters) in the replica codes of the buckets that the request accessed.
     pub(crate) copies: u8,
     /// The location of the bytes is unknown: all datacenters are awaited.
     pub(crate) everywhere: bool,
@@ -82,12 +82,12 @@ impl Objects {
         }
     }
 
-    /// Waits until what a request wrote is durable in the other datacenters that have to store it, if its client or the
-    /// loss budget of its bucket requires that. A request that wrote nothing with a stamp does not wait; parts of an
-    /// upload are awaited by their Complete.
+    /// Waits until a request's writes are durable in the other datacenters that have to store them, if its client or
+    /// the loss budget of its bucket requires that. A request that wrote nothing with a stamp does not wait; parts of
+    /// an upload are awaited by their Complete.
     ///
     /// # Errors
-    /// `NotAcknowledged`: not within the limit. The write stands.
+    /// `NotAcknowledged`: no acknowledgement arrived within the time limit. The write is kept.
     pub async fn await_ack(&self, trace: &RequestTrace) -> Result<(), ObjectError> {
         let (config, written) = (&self.inner.config, trace.written());
         let token = trace.token();
@@ -125,7 +125,7 @@ impl Objects {
 }
 
 impl Inner {
-    /// The error for a write that stands here, and that others did not confirm.
+    /// The error for a write that is committed here, but that other datacenters did not confirm.
     pub(crate) fn not_acknowledged(&self, error: RemoteError) -> ObjectError {
         let (datacenters, reason) = match error {
             RemoteError::Unreachable { datacenter, reason } => (datacenter, reason),

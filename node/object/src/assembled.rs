@@ -1,8 +1,8 @@
 //! Validates what a client states about the object that a Complete assembles from its parts, and computes its checksum
 //! and size.
 //!
-//! Invariants: the ETags that `apply` compares identify the parts, so the results here also hold there; choices that
-//! `apply` refuses anyway are left to it.
+//! Invariants: the ETags that `apply` compares identify the parts, so the results of this module still hold in `apply`.
+//! Lists of parts that `apply` refuses anyway are not refused here.
 
 use std::collections::BTreeMap;
 

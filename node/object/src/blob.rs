@@ -1,13 +1,13 @@
 //! Blobs: bytes that clients name only by fid, one needle each. They have no row in the object index.
 //!
-//! It assigns fids, and stores, reads and deletes their blobs, wherever in the cluster they are. It does not parse URLs
-//! or forms (`node/rest`), and does not overwrite: a fid names the same content for ever.
+//! This module assigns fids, and stores, reads and deletes their blobs, wherever in the cluster they are. It does not
+//! parse URLs or forms (`node/rest`), and does not overwrite: a fid names the same content for ever.
 //!
 //! Invariants:
 //! - A blob is acknowledged when its needle is durable on every copy that the code requires in this datacenter.
 //! - A fid that this cluster did not assign is never written: its cookie is a MAC (`capability`), so that a forged key
-//!   can't take the place of an object's chunk.
-//! - Only needles that begin with a blob's head are read or deleted here: a chunk of an object does not
+//!   can't replace an object's chunk.
+//! - Only needles that begin with a blob's head are read or deleted here. An object's chunk has no such head
 //!   (docs/formats/blob.md).
 
 mod capability;

@@ -1,7 +1,7 @@
 //! Buckets: lookup, create, settings, list. `bucket_delete` deletes them.
 //!
 //! Invariants: a bucket that is absent from the local view is looked up linearizably before it is reported as missing;
-//! an object mutation names its bucket by id, and the write freeze in its partition, not this lookup, protects it
+//! an object mutation names its bucket by id, and is protected by the write freeze in its partition, not by this lookup
 //! (freeze-bucket-everywhere).
 
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::propose::{meta_error, refusal, unexpected};
 use crate::read_row::index_error;
 use crate::{ObjectError, Objects};
 
-/// How often a change is repeated because of concurrent ones.
+/// The maximum number of attempts at a change that conflicts with concurrent changes.
 const REVISIONS_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateBucketOutcome {
     pub bucket: Arc<BucketRow>,
-    /// It existed before, with the same owner; its settings are unchanged.
+    /// The bucket existed before, with the same owner; its settings are unchanged.
     pub existed: bool,
 }
 
@@ -81,9 +81,9 @@ impl Objects {
         }
     }
 
-    /// Changes a document of a bucket based on its current content, so that of two concurrent changes none is lost.
+    /// Changes a document of a bucket based on its current content, so that concurrent changes are not lost.
     /// `revise` gets the content and returns the new one, where `None` means no document; it is called again after a
-    /// concurrent change. Its refusal is the inner result.
+    /// concurrent change. An error of `revise` is returned as the inner result.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`.
@@ -112,7 +112,7 @@ impl Objects {
     /// this datacenter (code-fits-machines).
     ///
     /// # Errors
-    /// `InvalidArgument` that names what is missing; `Unavailable` while this datacenter takes no writes.
+    /// `InvalidArgument` that names what is missing; `Unavailable` while this datacenter accepts no writes.
     pub fn check_code(&self, code: ReplicaCode) -> Result<(), ObjectError> {
         let missing =
             |error: ControlError| ObjectError::InvalidArgument { argument: "replication", reason: error.to_string() };
@@ -142,7 +142,8 @@ impl Objects {
 }
 
 impl Inner {
-    /// The active bucket of a name: from what this node has applied, and from the leader only if it is missing here.
+    /// The active bucket with this name. It is read from this node's applied state, and from the leader only if it is
+    /// missing there.
     pub(crate) async fn bucket_row(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
         // Read before the view: a row cached under this number is at least as recent.
         let applied = self.meta.applied(PartitionId::CATALOG).map_err(meta_error)?;

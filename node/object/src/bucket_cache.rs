@@ -1,7 +1,7 @@
 //! Caches the rows of buckets that requests have read since this node last applied a catalog entry.
 //!
-//! It saves each request a snapshot of the store and the decoding of a row, several times over. The caller decides how
-//! recent a row must be.
+//! The cache saves each request a snapshot of the store and the decoding of a row, several times over. The caller
+//! decides how recent a row must be.
 //!
 //! Invariants: a row is returned only for the number of applied entries that it was cached at, so that a change is
 //! visible as soon as it is applied here; at most `BUCKETS_MAX` rows are cached.

@@ -1,9 +1,9 @@
 //! Deletion of a bucket: a two-phase agreement of all members (freeze-bucket-everywhere).
 //!
-//! Every datacenter freezes the bucket (`freezing`), and reports whether it is empty there and the positions of its
-//! logs. When those logs are applied here and all are empty, the deletion commits in the catalog; otherwise the write
-//! freezes are lifted. A member that still has to apply deletes that were acknowledged here is queried again. A
-//! deletion is completed even if its client has disconnected.
+//! Every datacenter freezes the bucket (`freezing`), and reports its log positions and whether the bucket is empty
+//! there. When those logs are applied here and the bucket is empty everywhere, the deletion commits in the catalog;
+//! otherwise the write freezes are lifted. A member that still has to apply deletes that were acknowledged here is
+//! queried again. A deletion is completed even if its client has disconnected.
 //!
 //! Invariants: nothing is deleted until every member has responded; write freezes are lifted only when the deletion
 //! provably was not committed and never will be.
@@ -64,7 +64,8 @@ impl Deleting {
         }
     }
 
-    /// The first phase: `Ok` when every member is frozen and empty, and their logs are applied here.
+    /// The first phase: `Ok` when the bucket is frozen and empty in every member, and the members' logs are applied
+    /// here.
     async fn agree(&self, name: &BucketName) -> Result<(), ObjectError> {
         self.write_freezing.hold().await?;
         let here = self.write_freezing.raise_here().await?;

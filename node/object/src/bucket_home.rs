@@ -3,8 +3,8 @@
 //!
 //! A home is set, moved or removed in two phases over all members, like a deletion (freeze-bucket-everywhere): the
 //! bucket is frozen everywhere, the new home applies all earlier writes, the catalog commits the change, and every
-//! partition records it in the entry that lifts its write freeze. A partition uses only that row of its own, never the
-//! catalog: a node whose catalog is behind can't accept a write for it. The gateways use the catalog's setting to
+//! partition records it in the entry that lifts its write freeze. A partition uses only its own record of the home,
+//! never the catalog, so a stale catalog can't make a node accept a write. The gateways use the catalog's setting to
 //! forward writes.
 //!
 //! Invariants: no two datacenters accept writes of a bucket with a home; while a member is unreachable, the home does
@@ -34,7 +34,7 @@ const ARGUMENT: &str = "home";
 const NONE: &str = "none";
 
 impl Objects {
-    /// The datacenter that a home's name selects; `none` selects none.
+    /// The home datacenter with this name; the name `none` means no home.
     ///
     /// # Errors
     /// `InvalidArgument` with the valid names.
@@ -74,7 +74,7 @@ impl Objects {
         row.settings.home.filter(|home| *home != self.inner.config.datacenter)
     }
 
-    /// Makes `home` the only datacenter that accepts a bucket's writes, or lets all accept them.
+    /// Makes `home` the only datacenter that accepts a bucket's writes, or lets all datacenters accept them.
     ///
     /// # Errors
     /// `NoSuchBucket`; `BucketBeingDeleted` when a deletion or move of it is in progress; `Unavailable` naming an
@@ -82,7 +82,7 @@ impl Objects {
     pub async fn set_home(&self, name: &BucketName, home: Option<DatacenterId>) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.inner.bucket_row_linearizable(name).await?;
         if home.is_none() && row.home().is_none() {
-            return Ok(row); // it never had one
+            return Ok(row); // the bucket never had a home
         }
         let change = Operation::ChangeBucket { bucket: row.id, change: SettingChange::Home(home) };
         self.inner.agree_on_home(name, row.id, home, change).await?;
@@ -135,10 +135,10 @@ impl Inner {
         found.map_or_else(|| format!("datacenter {datacenter}"), |(_, name)| name)
     }
 
-    /// The active bucket of a name, for a mutation of it.
+    /// The active bucket with this name, for a mutation in that bucket.
     ///
     /// # Errors
-    /// Those of `bucket_row`; `HomeElsewhere`; `Unavailable` if the bucket's loss budget refuses it.
+    /// Those of `bucket_row`; `HomeElsewhere`; `Unavailable` if the bucket's loss budget refuses the write.
     pub(crate) async fn bucket_for_write(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.bucket_row(name).await?;
         match row.settings.home.filter(|home| *home != self.config.datacenter) {
@@ -224,7 +224,7 @@ async fn release_everywhere(write_freezing: &WriteFreezeCoordinator) -> Result<(
     }
 }
 
-/// The first member whose log, up to its write freeze, is not completely applied at `datacenter`; that datacenter
+/// The first member whose log, up to its write freeze, is not completely applied at `datacenter`. Returns `datacenter`
 /// itself if it has not reported.
 fn first_missing_at(reports: &[WriteFreezeReport], datacenter: DatacenterId) -> Option<DatacenterId> {
     let Some(there) = reports.iter().find(|report| report.datacenter == datacenter) else { return Some(datacenter) };

@@ -1,7 +1,7 @@
 //! Receives a body: cuts it into chunks, appends each durably to a volume, and hashes it in parallel.
 //!
-//! It does not handle rows: the chunks belong to no object until their row is committed, and are discarded when it
-//! provably is not (retry-under-request-id).
+//! This module does not handle rows. The chunks belong to no object until their row is committed. They are discarded if
+//! the row provably was not committed (retry-under-request-id).
 //!
 //! Invariants: chunks are in the order of the body; at most `CHUNKS_IN_FLIGHT_MAX` of one body wait for their append;
 //! each chunk keeps its memory reservation until it is stored; a body with a byte too few or too many fails.
@@ -32,7 +32,7 @@ use crate::{ByteStream, ObjectError};
 const CHUNKS_IN_FLIGHT_MAX: usize = 2;
 /// The most volumes tried for one chunk before the write fails.
 const APPEND_ATTEMPTS_MAX: u32 = 4;
-/// Chunks of a sampled request's body that have spans.
+/// The maximum number of chunks that get a trace span in a sampled request.
 const CHUNKS_TRACED_MAX: u32 = 4;
 /// The longest that one append may take, including a stalled disk.
 const APPEND_WAIT: Duration = Duration::from_secs(30);
@@ -62,8 +62,8 @@ pub(crate) struct UncommittedChunks {
 enum Append {
     /// Runs in parallel with the reading of the body.
     Beside(JoinHandle<Result<ChunkRef, ObjectError>>),
-    /// Begins when it is awaited, and continues in the background if its caller is dropped. One that has not begun has
-    /// written nothing, and never will if its body fails.
+    /// Begins when it is awaited, and continues in the background if its caller is dropped. An append that has not
+    /// begun has written nothing, and never will if its body fails.
     Here { append: BoxFuture<'static, Result<ChunkRef, ObjectError>>, begun: bool },
 }
 
@@ -131,8 +131,8 @@ impl Drop for UncommittedChunks {
     }
 }
 
-/// Chunks that a proposal names. If it is dropped before the outcome is known, as when the client goes away, they are
-/// left to the search for unused needles.
+/// Chunks that a proposal references. If this value is dropped before the outcome is known, as when the client
+/// disconnects, the chunks are left to the search for unused needles.
 pub(crate) struct ProposedChunks {
     inner: Inner,
     chunks: Vec<ChunkRef>,
@@ -143,12 +143,12 @@ impl ProposedChunks {
         Self { inner: inner.clone(), chunks }
     }
 
-    /// A row names them.
+    /// Records that a committed row references the chunks.
     pub(crate) fn committed(mut self) {
         self.chunks.clear();
     }
 
-    /// No row names them or will name them: deletes them in the background.
+    /// Deletes the chunks in the background, because no row references them or ever will.
     pub(crate) fn discard(mut self) {
         let (inner, chunks) = (self.inner.clone(), std::mem::take(&mut self.chunks));
         tokio::spawn(async move { inner.delete_chunks(chunks).await });
@@ -213,7 +213,7 @@ impl Names {
 /// Stores a body of `length` bytes (of any length when `None`), at most `size_max`; unencrypted without a `cipher`.
 ///
 /// # Errors
-/// `EntityTooLarge`, `IncompleteBody`, `BodyTooLong`, `Body`, `Busy`, `Unavailable`: what was stored is discarded.
+/// `EntityTooLarge`, `IncompleteBody`, `BodyTooLong`, `Body`, `Busy`, `Unavailable`: the stored chunks are discarded.
 /// `InvalidArgument`, before any byte is received: the client waits for a copy elsewhere, and the code provides none.
 pub(crate) async fn store_body(
     inner: &Inner,
@@ -239,7 +239,8 @@ pub(crate) async fn store_body(
         if wanted == 0 {
             break;
         }
-        // Before its memory is reserved, which reads need too: only writers wait for a slow destination.
+        // Wait before reserving the chunk's memory, which reads need too. Only writers must wait for a slow
+        // destination.
         inner.remote.before_append(wanted).await;
         let Gathered { bytes: data, permit } = source.gather(inner, wanted).await?;
         size += data.len() as u64;
@@ -253,7 +254,7 @@ pub(crate) async fn store_body(
         let sealed = cipher.clone().map(|cipher| (cipher, index));
         let more = match length {
             Some(length) => (length - size).div_ceil(CHUNK_SIZE_MAX as u64) as usize,
-            None => index as usize, // it may end at any time: estimate as many again
+            None => index as usize, // unknown length: estimate as many chunks again
         };
         let name = names.take(inner, code, more).await;
         let append = append_chunk(inner.clone(), code, name, data, sealed, permit);
@@ -287,8 +288,8 @@ pub(crate) async fn store_body(
     Ok(StoredBody { size, md5, chunks })
 }
 
-/// Appends one chunk, trying another volume whenever one fails, a limited number of times. It is encrypted anew for
-/// each needle, because the needle's fid is part of its key; `name` is for the first attempt.
+/// Appends one chunk, trying another volume whenever one fails, a limited number of times. The chunk is encrypted anew
+/// for each needle, because the needle's fid is part of its key; `name` is for the first attempt.
 async fn append_chunk(
     inner: Inner,
     code: ReplicaCode,
@@ -339,7 +340,7 @@ async fn append_chunk(
 
 fn control_error(error: ControlError) -> ObjectError {
     match error {
-        // States what is missing. Retrying does not help until the bucket's code or the machines change
+        // The error states what is missing. Retrying does not help until the bucket's code or the machines change
         // (code-fits-machines).
         ControlError::Placement(error) => {
             ObjectError::InvalidArgument { argument: "replication", reason: error.to_string() }

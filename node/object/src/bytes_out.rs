@@ -1,7 +1,7 @@
 //! Streams stored bytes to a reader piece by piece, each verified before it is sent.
 //!
-//! Pieces are large while there is plenty of memory, and for readers that proved to be fast (`Pace`), for which the
-//! next piece is read ahead. They are small for all others.
+//! Pieces are large while there is plenty of memory. They are also large for readers that proved to be fast (`Pace`),
+//! and for these readers the next piece is read ahead. In all other cases pieces are small.
 //!
 //! Invariants: a stream delivers exactly the bytes of its range or ends with an error (promise 8); a piece's bytes
 //! count towards the transfer memory until the last reader has dropped them; a large piece never waits for memory.
@@ -27,15 +27,15 @@ use crate::{ByteStream, ObjectError, RemoteError, StreamError};
 
 /// Largest piece of a local chunk.
 const LOCAL_PIECE_SIZE_MAX: u32 = 1 << 20;
-/// The piece size of a local chunk for a reader that was slow, and for all that are not known as fast while there are
-/// many. Volumes verify larger blocks, so the piece is copied out of one, and the rest is read again later.
+/// The piece size of a local chunk for a reader that was slow, and, while there are many readers, for all that are not
+/// known to be fast. Volumes verify larger blocks, so the piece is copied out of one, and the rest is read again later.
 const SLOW_PIECE_SIZE: usize = 16 << 10;
 /// The initial piece size for remote chunks, where each piece costs a round trip.
 const REMOTE_PIECE_SIZE_FIRST: u32 = 256 << 10;
-/// How much a reader must take quickly in a row to count as fast: network buffers may hold less than this for a slow
-/// one.
+/// How many consecutive bytes a reader must consume quickly to count as fast. The network buffers of a slow reader are
+/// expected to absorb less than this.
 const PROVEN_SIZE: u64 = 512 << 10;
-/// A reader that takes fewer bytes per second than this is slow, except for a short delay that is not significant.
+/// A reader that consumes fewer bytes per second than this is slow, except for a short delay that is not significant.
 const FAST_BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 const DELAY_MAX: Duration = Duration::from_millis(20);
 /// The longest that another datacenter may take for one piece.
@@ -94,14 +94,14 @@ pub(crate) async fn open_stream(
     Ok(stream::once(async move { Ok(first) }).chain(stream::unfold(Some(rest), next_piece)).boxed())
 }
 
-/// What a running stream still has to deliver.
+/// The remaining data of a running stream.
 struct Rest {
     inner: Inner,
     key: Option<Arc<DataKey>>,
     pieces: Pieces,
     pace: Pace,
     ahead: Option<JoinHandle<Result<Bytes, ObjectError>>>,
-    /// A blob has none.
+    /// `None` for a blob.
     lease: Option<ReadLease>,
 }
 
@@ -138,7 +138,7 @@ impl Rest {
                     let (piece, permit) = self.small_piece().await?;
                     let is_part = piece.size() <= SLOW_PIECE_SIZE && !self.pieces.is_empty();
                     let bytes = self.inner.read_bytes(piece, self.key.as_deref()).await?;
-                    // The rest of the block would stay in memory with it.
+                    // The rest of the block would stay in memory with the piece.
                     let bytes = if is_part { Bytes::copy_from_slice(&bytes) } else { bytes };
                     Bytes::from_owner(Reserved { bytes, _permit: permit })
                 }
@@ -178,18 +178,18 @@ impl Rest {
     }
 }
 
-/// How fast a reader takes its data, which determines how much is read for it at a time.
+/// How fast a reader consumes its data, which determines how much is read for it at a time.
 #[derive(Default)]
 struct Pace {
-    /// When it got its last piece, and the piece's size.
+    /// When the reader got its last piece, and the piece's size.
     given: Option<(Instant, usize)>,
-    /// Bytes that it has taken quickly since it was last slow.
+    /// Bytes that the reader has consumed quickly since it was last slow.
     taken_quickly: u64,
     was_slow: bool,
 }
 
 impl Pace {
-    /// Records that the reader has taken its last piece, because it requests the next one.
+    /// Records that the reader has consumed its last piece, because it requests the next one.
     fn piece_requested(&mut self) {
         let Some((since, size)) = self.given.take() else { return };
         if since.elapsed() > DELAY_MAX + Duration::from_secs_f64(size as f64 / FAST_BYTES_PER_SECOND) {
@@ -241,11 +241,11 @@ impl Span {
 }
 
 /// Cuts a range of an object into pieces of its chunks. A piece of an encrypted chunk ends at a block boundary, so that
-/// no block is read twice. Pieces are computed one by one, because 5 TiB have millions.
+/// no block is read twice. Pieces are computed one by one, because an object of 5 TiB has millions of them.
 struct Pieces {
     /// The spans that the range overlaps.
     spans: std::vec::IntoIter<Span>,
-    /// What is still to be cut.
+    /// The range that is not yet cut into pieces.
     range: Range<u64>,
     is_sealed: bool,
 }
@@ -401,7 +401,7 @@ impl Inner {
         self.replicas.is_here(chunk.fid.volume, chunk.end_offset)
     }
 
-    /// `read_bytes`, which keep their reservation of memory until they are dropped.
+    /// Like `read_bytes`, but the bytes keep their memory reservation until they are dropped.
     async fn read_piece(
         &self,
         piece: Piece,
@@ -418,7 +418,8 @@ impl Inner {
         let bytes = match self.replicas.read(piece.fid, piece.range.clone()).await {
             Ok(bytes) => bytes,
             Err(error) => {
-                // Not here yet, or damaged here: another copy has it or the client gets an error (promise 8).
+                // The needle has not arrived here yet, or is damaged. Either another copy has it or the client gets an
+                // error (promise 8).
                 tracing::debug!(fid = ?piece.fid, %error, "reading bytes from another datacenter");
                 self.fetch_piece(&piece).await?
             }

@@ -17,7 +17,7 @@ const METADATA_LEVEL: FeatureLevel = FeatureLevel(2);
 pub struct ChangeRequest {
     pub bucket: BucketName,
     pub key: ObjectKey,
-    /// `None` selects the current one.
+    /// `None` selects the current version.
     pub version: Option<VersionName>,
     pub change: Change,
     /// Allows weakening a retention under GOVERNANCE.

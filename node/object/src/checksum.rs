@@ -1,6 +1,7 @@
 //! The checksums that clients select: computed over passing bytes, or for an object from those of its parts.
 //!
-//! Invariants: a whole-object checksum that is computed from those of its parts equals the one of its bytes.
+//! Invariants: a whole-object checksum that is computed from the checksums of the parts equals the checksum of the
+//! object's bytes.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/checking-object-integrity.html>
 
@@ -100,8 +101,9 @@ pub fn computed_checksum(algorithm: ChecksumAlgorithm, body: ByteStream) -> (Byt
     (body, finish)
 }
 
-/// The checksum of an object from those of its parts and their sizes in bytes, in order: over the parts' values
-/// (composite), or as over the object's own bytes. `None` when the algorithm does not allow combining parts.
+/// Computes an object's checksum from the checksums and byte sizes of its parts, given in order. The result covers
+/// either the parts' checksums (composite) or the object's own bytes. `None` when the algorithm does not allow
+/// combining parts.
 pub(crate) fn of_parts(algorithm: ChecksumAlgorithm, composite: bool, parts: &[(Vec<u8>, u64)]) -> Option<Checksum> {
     if composite {
         let mut hasher = Hasher::new(algorithm);

@@ -1,7 +1,7 @@
 //! CopyObject: a read streamed into a put. Bytes are copied, because a chunk belongs to exactly one row
 //! (reclaim-after-all-members).
 //!
-//! Invariants: a copy has one version of its source; a copy of an object onto itself must change something.
+//! Invariants: a copy reads exactly one version of its source; a copy of an object onto itself must change something.
 
 use std::sync::Arc;
 
@@ -22,9 +22,9 @@ use crate::{
 pub struct CopySource {
     pub bucket: BucketName,
     pub key: ObjectKey,
-    /// `None` selects the current one.
+    /// `None` selects the current version.
     pub version: Option<VersionName>,
-    /// A failing one is `PreconditionFailed`, also where a GET would return `NotModified`.
+    /// A failed precondition is `PreconditionFailed`, also where a GET would return `NotModified`.
     pub preconditions: Preconditions,
 }
 
@@ -46,14 +46,14 @@ pub struct CopyRequest {
     /// Headers and metadata for `metadata: Replace`, tags for `tags: Replace`.
     pub attributes: Attributes,
     pub condition: Condition,
-    /// The copy differs from its source in ways outside this crate: it is allowed onto itself.
+    /// The copy differs from its source in ways outside this crate, so a copy of an object onto itself is allowed.
     pub changes: bool,
     /// `None` keeps the checksum of the source, or recomputes it if it is composite, because the copy has no parts.
     pub digest: Option<CopyDigest>,
 }
 
 impl Objects {
-    /// Copies an object of at most 5 GiB. Returns the new object and what was copied.
+    /// Copies an object of at most 5 GiB. Returns the new object and the source object.
     ///
     /// # Errors
     /// Those of `get` and `put`, and `CopyOntoItself`.

@@ -4,9 +4,9 @@
 //! AES256 | aws:kms, then perhaps " bucket-key", then perhaps " key=" and the key's id
 //! ```
 //!
-//! Every way to write an object uses it, not only the S3 gateway; so it is stored in a form that needs no XML.
+//! Every write path uses the default, not only the S3 gateway, so it is stored in a form that needs no XML.
 //!
-//! Invariants: an unreadable text is damage, and never causes unencrypted storage.
+//! Invariants: an unreadable text counts as corruption, and never causes unencrypted storage.
 
 use meridian_index::{BucketRow, DocumentKind};
 

@@ -81,7 +81,7 @@ impl Inner {
             Some(named) => {
                 let found = named.find(&self.read(partition).await?, bucket.id, &key).map_err(index_error)?;
                 let Some(found) = found else {
-                    // As for our own ids, what is not there needs no removal.
+                    // As with our own ids, a version that does not exist needs no removal.
                     let stamp = Stamp::new(Timestamp::ZERO, self.config.datacenter);
                     return Ok(DeleteOutcome { stamp, existed: false, version: None, marker: false });
                 };
@@ -92,7 +92,7 @@ impl Inner {
         let (mode, bucket_id) = (bucket.settings.version_mode(), bucket.id);
         let operation = match version {
             None => Operation::Delete { bucket: bucket_id, key, mode, condition },
-            // The next pass of an import must not return it.
+            // The next pass of an import must not restore the version.
             Some(version) if is_importing(bucket) && (version == VersionId::Null || version.is_imported()) => {
                 Operation::RemoveImported { bucket: bucket_id, key, version, condition, bypass_governance }
             }

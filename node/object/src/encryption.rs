@@ -5,11 +5,11 @@
 //! SSE-C                                           the customer's key  ── seals ── the object's data key
 //! ```
 //!
-//! `meridian-cipher` encrypts bytes under a data key. Only the cluster's key is stored: those of a key id are derived
+//! `meridian-cipher` encrypts bytes under a data key. Only the cluster key is stored. The keys for a key id are derived
 //! from it, so that every datacenter can read what another one wrote (docs/adr/0060).
 //!
-//! Invariants: a data key is sealed for its bucket, key and method, and opens for nothing else; a customer's key is
-//! neither stored nor logged; a client with a wrong key learns only that access is denied.
+//! Invariants: a data key is sealed for its bucket, key and method, and can't be unsealed for any other; a customer's
+//! key is neither stored nor logged; a client with a wrong key learns only that access is denied.
 
 use std::fmt;
 use std::sync::Arc;

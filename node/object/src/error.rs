@@ -15,7 +15,7 @@ pub enum ObjectError {
     /// For a second deletion or move of the bucket.
     #[error("bucket {0} is being deleted or its home is moving: retry when that has ended")]
     BucketBeingDeleted(BucketName),
-    /// Writes have to wait for the end of a deletion or a move (freeze-bucket-everywhere): 503.
+    /// Writes must wait until the bucket's deletion or the move of its home has ended (freeze-bucket-everywhere): 503.
     #[error(
         "bucket {0} accepts no writes while it is being deleted or its home moves: retry; if this lasts, the datacenter \
          that began the change is unreachable"
@@ -35,7 +35,7 @@ pub enum ObjectError {
     /// The requested object is a delete marker. `named`: the request named this version.
     #[error("{version} of {key} is a delete marker")]
     DeleteMarker { key: ObjectKey, version: VersionName, named: bool, last_modified_unix_ms: u64 },
-    /// A legal hold or a retention forbids it.
+    /// A legal hold or a retention forbids the operation.
     #[error("the object is locked")]
     Locked,
     #[error("the bucket has no object lock configuration")]
@@ -45,14 +45,14 @@ pub enum ObjectError {
     /// The upload belongs to another datacenter (upload-has-one-datacenter).
     #[error("upload {upload} belongs to datacenter {datacenter}")]
     UploadElsewhere { upload: UploadId, datacenter: DatacenterId },
-    /// Only one other datacenter accepts its writes (home-takes-all-writes): 503 with advice.
+    /// Only one other datacenter accepts the bucket's writes (home-takes-all-writes): 503 with advice.
     #[error(
         "only {home}, the home of bucket {bucket}, accepts its writes: send them there, or retry (the home may have just \
          moved); an upload that began elsewhere must begin again"
     )]
     HomeElsewhere { bucket: BucketName, home: String },
-    /// What the session has seen elsewhere did not arrive within the limit (session-waits-for-token): 503, or read at
-    /// `origin`.
+    /// Writes that the session has seen elsewhere did not arrive within the time limit (session-waits-for-token). The
+    /// gateway responds with 503, or reads at `origin`.
     #[error("{reason}")]
     SessionBehind { origin: Option<DatacenterId>, reason: String },
     #[error("part {0} is missing or its ETag differs")]
@@ -69,7 +69,7 @@ pub enum ObjectError {
     /// The argument's name and what is wrong with it.
     #[error("{argument}: {reason}")]
     InvalidArgument { argument: &'static str, reason: String },
-    /// The bucket or its owner stores as much as it may (403); says what is used and allowed.
+    /// The bucket or its owner has reached its quota (403). The text states the usage and the limit.
     #[error("{0}")]
     QuotaExceeded(String),
     /// More than 5 GiB in one copy.
@@ -103,7 +103,7 @@ pub enum ObjectError {
     /// condition's header.
     #[error("the key was changed during the upload: {0}")]
     ConditionConflict(&'static str),
-    /// 304: contains what the response's headers need.
+    /// 304: contains the values for the response's headers.
     #[error("not modified")]
     NotModified { etag: String, last_modified_unix_ms: u64 },
     /// A refused change of a user or group.
@@ -115,7 +115,7 @@ pub enum ObjectError {
     /// Not possible now (503 with Retry-After); a mutation may have happened or not.
     #[error("unavailable: {reason}")]
     Unavailable { reason: String, retry_after_s: u32 },
-    /// Written and durable in `region`, where it stands; `datacenters` did not confirm in time that they have it
+    /// The write is durable in `region` and is kept, but `datacenters` did not confirm in time that they have it
     /// (remote-ack-needs-bytes): 503.
     #[error(
         "the write is durable in {region}, but {datacenters} did not acknowledge it in time ({reason}): it is not undone; wait \

@@ -1,5 +1,5 @@
-//! Event rules: which changes of a bucket's objects are sent to which webhook. The bucket's configuration has them as
-//! JSON; the S3 gateway shows them in S3's form.
+//! Event rules: which changes of a bucket's objects are sent to which webhook. The bucket's configuration stores them
+//! as JSON; the S3 gateway shows them in S3's form.
 //!
 //! ```text
 //! {"version":1,"rules":[{"id":"a","webhook":"orders","events":["s3:ObjectCreated:*"],"prefix":"in/","suffix":"",
@@ -10,7 +10,7 @@
 //! send requests to arbitrary addresses (ADR 0215). This module sends nothing: `meridian-events` does.
 //!
 //! Invariants: ids are unique in a bucket, because progress is stored under them; only events that are sent can be
-//! requested; a rule keeps the time when it was added, also when the others or its own filter change, so that a
+//! requested; a rule keeps the time when it was added, even when other rules or its own filter change, so that a
 //! datacenter that learns of it later misses none of its events.
 
 use std::collections::BTreeSet;
@@ -37,8 +37,8 @@ const START_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT;
 const VERSION: u32 = 1;
 const ARGUMENT: &str = "event rule";
 
-/// The events that rules can name, without `s3:`. The log does not tell the first three apart: a rule for one of them
-/// gets all, as `ObjectCreated:Put`.
+/// The events that rules can name, without `s3:`. The log does not distinguish the first three, so a rule for one of
+/// them gets all three, as `ObjectCreated:Put`.
 static WRITTEN: [&str; 3] = ["ObjectCreated:Put", "ObjectCreated:Post", "ObjectCreated:Copy"];
 static EVENTS: [(EventKind, &str); 6] = [
     (EventKind::Completed, "ObjectCreated:CompleteMultipartUpload"),
@@ -53,18 +53,19 @@ static EVENTS: [(EventKind, &str); 6] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventRule {
-    /// Unique in its bucket. Progress is stored under it: a rule that is changed continues where it was.
+    /// Unique in its bucket. Delivery progress is stored under this id, so a changed rule continues from the same
+    /// position.
     pub id: String,
     /// The name of a webhook in the configuration of the nodes.
     pub webhook: String,
     /// Such as `s3:ObjectCreated:*`.
     pub events: Vec<String>,
-    /// Keys must begin and end with these; empty: all do.
+    /// Keys must begin and end with these strings. An empty string matches every key.
     #[serde(default)]
     pub prefix: String,
     #[serde(default)]
     pub suffix: String,
-    /// When it was added. Clients can't set it.
+    /// When the rule was added. Clients can't set it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub added_unix_ms: u64,
 }
@@ -98,13 +99,13 @@ impl EventRule {
         }
     }
 
-    /// It gets the events of changes that are stamped above this time.
+    /// The rule gets the events of changes that are stamped above this time.
     pub fn begins(&self) -> Timestamp {
         Timestamp::from_unix_ms(self.added_unix_ms.saturating_sub(START_MARGIN_MS))
     }
 
     /// # Errors
-    /// What is wrong with it, and what to do.
+    /// A message that states what is wrong with the rule and how to correct it.
     fn check(&self, webhooks: &BTreeSet<String>) -> Result<(), String> {
         if self.id.is_empty() || self.id.len() > ID_LENGTH_MAX || self.id.contains(char::is_control) {
             return Err(format!("its id has 1 to {ID_LENGTH_MAX} bytes, without control characters"));
@@ -140,7 +141,7 @@ fn matches(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// The event rules of a bucket. If they can't be read, there are none, with a line in the log.
+/// The event rules of a bucket. If they can't be read, this logs a line and returns no rules.
 pub fn event_rules(bucket: &BucketRow) -> Vec<EventRule> {
     let Some(text) = bucket.settings.document(DocumentKind::Notification) else { return Vec::new() };
     parse(text).unwrap_or_else(|reason| {
@@ -159,7 +160,7 @@ fn parse(text: &str) -> Result<Vec<EventRule>, String> {
     }
 }
 
-/// Gives each rule the time when the one with its id was added: that of a known rule, or now.
+/// Sets the time when each rule was added: the time of the known rule with the same id, or else the current time.
 fn keep_times(rules: &mut [EventRule], known: &[EventRule], now_unix_ms: u64) {
     for rule in rules {
         let known = known.iter().find(|known| known.id == rule.id);

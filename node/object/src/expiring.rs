@@ -1,7 +1,7 @@
 //! Objects with a time to live of their own: files that were written with `ttl=`.
 //!
-//! The time is part of the object's metadata, which travels with it to every datacenter and into copies. It is not
-//! returned any more once that time has come. The lifecycle worker then deletes it, in buckets that are marked.
+//! The expiry time is part of the object's metadata, so it is replicated to every datacenter and kept in copies. Reads
+//! no longer return the object after that time. The lifecycle worker then deletes the object if its bucket is marked.
 //!
 //! Invariant: a bucket is marked before its first such object is written, so that each of them is deleted.
 
@@ -11,7 +11,7 @@ use meridian_types::FeatureLevel;
 
 use crate::{ObjectError, Objects};
 
-/// The metadata with the time, in milliseconds since the Unix epoch. S3 clients see it as
+/// The metadata key of the expiry time, in milliseconds since the Unix epoch. S3 clients see it as
 /// `x-amz-meta-meridian-expires-ms`.
 const METADATA: &str = "meridian-expires-ms";
 /// The content of the document that marks a bucket.

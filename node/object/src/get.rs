@@ -15,7 +15,7 @@ use crate::{ByteStream, CustomerKey, ObjectError, ObjectInfo, Objects, Precondit
 pub struct GetRequest {
     pub bucket: BucketName,
     pub key: ObjectKey,
-    /// `None` selects the current one.
+    /// `None` selects the current version.
     pub version: Option<VersionName>,
     pub range: Option<RangeSpec>,
     /// 1..=10000; excludes `range`.
@@ -54,8 +54,8 @@ impl Objects {
         Ok(outcome)
     }
 
-    /// GET of an object that `describe` accepts; returns `None`, before any byte is read, when it does not. `bucket` is
-    /// the row that the request was authorised on.
+    /// GET of an object that `describe` accepts; returns `None`, before any byte is read, if `describe` rejects it.
+    /// `bucket` is the row that the request was authorised on.
     ///
     /// # Errors
     /// Those of `get_with_key`.

@@ -17,7 +17,7 @@ pub struct ObjectInfo {
     pub size: u64,
     /// Hex, without quotes; `md5-n` for a multipart object.
     pub etag: String,
-    /// The current ones, including changes since the write.
+    /// The current attributes, including changes since the write.
     pub attributes: Attributes,
     pub stamp: Stamp,
     pub version: VersionId,
@@ -32,7 +32,7 @@ pub struct ObjectInfo {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeadOutcome {
     pub info: ObjectInfo,
-    /// What a GET of the same request would send.
+    /// The byte range that a GET with the same parameters would send.
     pub range: Range<u64>,
 }
 

@@ -45,7 +45,7 @@ pub struct Identity {
     /// The documents of its own policies, of those attached to it, and of its groups'.
     pub policies: Vec<Arc<str>>,
     pub created_unix_ms: u64,
-    /// Its own, and those of its session.
+    /// The tags of the user and of its session.
     pub tags: BTreeMap<String, String>,
     /// The name of the session that assumed a role; name and path are then the role's.
     pub role_session: Option<String>,
@@ -110,7 +110,7 @@ pub struct KeyHolder {
 #[derive(Debug, Clone)]
 pub struct ExplainedUser {
     pub identity: Arc<Identity>,
-    /// What each document in `identity.policies` is called.
+    /// The name of each document in `identity.policies`.
     pub policies: Vec<String>,
 }
 
@@ -119,7 +119,7 @@ pub struct ExplainedUser {
 struct UserDirectory {
     by_id: HashMap<String, Arc<Identity>>,
     id_by_email: HashMap<String, String>,
-    /// Of the accounts that have one, by canonical id.
+    /// The quotas of the accounts that have one, by canonical id.
     quotas: HashMap<String, Quota>,
 }
 
@@ -237,7 +237,7 @@ impl Inner {
         let sealed = unsealed_text(&key.secret_key).ok_or_else(|| damaged("is not base64"))?;
         let opened = self.config.cluster_keys.open(Purpose::SecretKey, access_key, &sealed);
         let opened = opened.map_err(|error| match error {
-            // A retired version was replaced here too, and the row that says so is on its way.
+            // A retired version was replaced here too, and the row that records this has not arrived yet.
             SealError::UnknownKey(_) | SealError::RetiredKey(_) => ObjectError::unavailable(error.to_string()),
             _ => damaged(&error.to_string()),
         })?;
@@ -297,7 +297,7 @@ pub(crate) fn identity(view: &impl KvRead, user: UserRow) -> Result<Identity, Ob
 fn with_policies(user: UserRow, policies: Vec<Arc<str>>) -> Identity {
     let account = user.account().to_owned();
     let profile = user.profile;
-    // What an account created is stored under its unique id; its display name is the account's name for it.
+    // A member that an account created is stored under its unique id. Its display name is its name in that account.
     let name = if profile.is_member() { profile.display_name.clone() } else { user.name };
     Identity {
         name,
@@ -315,8 +315,8 @@ fn with_policies(user: UserRow, policies: Vec<Arc<str>>) -> Identity {
     }
 }
 
-/// The documents of a user's or role's policies, including attached ones and those of groups, each with what it is
-/// called. An attached policy that does not exist has no effect.
+/// The documents of a user's or role's policies, including attached ones and those of groups, each with its name. An
+/// attached policy that does not exist has no effect.
 fn documents(view: &impl KvRead, row: &UserRow) -> Result<Vec<(String, Arc<str>)>, ObjectError> {
     let policy = |name: &str, text: &str| (format!("policy {name}"), Arc::from(text));
     let of_group = |group: &str, name: &str, text: &str| (format!("policy {name} of group {group}"), Arc::from(text));

@@ -1,7 +1,7 @@
-//! Stores versions that an import brings from another store, with what they had there: id, time, ETag, locks.
+//! Stores versions that an import copies from another store, with their original id, time, ETag and locks.
 //!
 //! Invariants (import-yields): a row that clients have written or deleted is never changed; the same version can be
-//! imported any number of times, and is there once; nothing is stored after the import has ended.
+//! imported any number of times, and is stored only once; nothing is stored after the import has ended.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
 /// The row that an imported version gets if no other version has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImportedSlot {
-    /// The source calls it `null`, or has no versions.
+    /// The version's id at the source is `null`, or the source has no versions.
     Null,
     /// Among versions of its key with the same time, the oldest has rank 1.
     Version { rank: u16 },
@@ -64,7 +64,7 @@ pub struct ImportedBody {
     pub size: u64,
     /// Without quotes. It is kept as it is.
     pub etag: String,
-    /// The MD5 of all bytes, if the source says it.
+    /// The MD5 of all bytes, if the source reports it.
     pub md5: Option<[u8; 16]>,
     /// Empty unless the object was uploaded in parts.
     pub parts: Vec<PartSize>,
@@ -72,7 +72,7 @@ pub struct ImportedBody {
     pub finish: BodyFinish,
 }
 
-/// What decides about the row of a version.
+/// The properties of a version that determine its row.
 #[derive(Debug, Clone, Copy)]
 pub struct ImportedRow<'v> {
     pub key: &'v ObjectKey,
@@ -87,7 +87,7 @@ pub struct ImportedRow<'v> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImportOutcome {
     Stored,
-    /// The row stays as it is: the version is there already, or a client has written or removed it.
+    /// The row stays as it is: the version already exists, or a client has written or removed it.
     Kept,
 }
 
@@ -114,7 +114,8 @@ impl Objects {
         };
         let (partition, seen) = (inner.partition(bucket.id, &key), greatest_stamp(&chunks));
         let proposed_chunks = ProposedChunks::new(inner, chunks);
-        // The bytes may have taken long. After the end, no delete marker would keep this from undoing a delete.
+        // The transfer may have taken long. Once the import has ended, no delete marker would prevent this write from
+        // undoing a delete.
         if !inner.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
             proposed_chunks.discard();
             return Err(ObjectError::unavailable("the import of this bucket has ended meanwhile"));
@@ -151,8 +152,8 @@ impl Objects {
         outcome
     }
 
-    /// The id of the row that a version gets; `None` if it is here already, or an import must not change it. Checked
-    /// before its bytes are fetched, too.
+    /// The id of the row that a version gets; `None` if it is here already, or an import must not change it. This is
+    /// also checked before the version's bytes are fetched.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -176,7 +177,8 @@ impl Objects {
         let named = |row: &ObjectVersion| row.original.as_ref().and_then(|original| original.version_id.clone());
         let is_here = match version_id {
             Some(id) => taken.iter().any(|row| named(row).as_deref() == Some(id)),
-            // Known by its content, at its place or behind those that were there before; or a client has deleted it.
+            // A version without an id is recognised by its content, at its own position or a later one. A tombstone at
+            // its position means that a client has deleted it.
             None => taken.iter().any(|row| match row.version {
                 VersionId::Stamp(place) if row.kind == VersionKind::Tombstone => {
                     place == imported_place(modified_ms, rank)
@@ -190,14 +192,15 @@ impl Objects {
         if is_here {
             return Ok(None);
         }
-        // The place of a version that was removed, here or at the source, whose successors at the source moved up.
+        // Skip occupied ranks. A rank can belong to a version that was removed here or at the source, after which its
+        // successors at the source moved up.
         while has_place(rank) && rank < u16::MAX {
             rank += 1;
         }
         Ok(Some(ImportedSlot::Version { rank }.version_id(modified_ms)))
     }
 
-    /// The ids at their source of those versions of a key that clients have removed here during the import.
+    /// The source ids of those versions of a key that clients have removed here during the import.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -255,8 +258,8 @@ impl Objects {
         self.inner.meta.serving(PartitionId::CATALOG)
     }
 
-    /// Whether every datacenter has applied the last change of a bucket's import document. Gateways that do not know of
-    /// the import yet would let it return what they delete.
+    /// Whether every datacenter has applied the last change of a bucket's import document. If a gateway does not know
+    /// of the import yet, the import could restore objects that this gateway deletes.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -325,7 +328,7 @@ impl Objects {
         Ok(Some((secret, text)))
     }
 
-    /// Seals the secret keys of stores that buckets are imported from again, if they are sealed under this version.
+    /// Reseals the secret keys of import sources that are sealed under this version of the cluster key.
     pub(crate) async fn reseal_imports(&self, version: u32) -> Result<(), ObjectError> {
         for row in self.list_buckets().await?.iter().filter(|row| is_sealed_under(row, version)) {
             if let Some((secret, text)) = self.import_of(row)? {
@@ -336,17 +339,17 @@ impl Objects {
     }
 }
 
-/// Whether an import has removed it.
+/// Whether an import has removed this version.
 pub(crate) fn is_withdrawn(row: &ObjectVersion) -> bool {
     row.kind == VersionKind::Tombstone && row.is_imported()
 }
 
-/// Whether a client has changed its tags or locks: an import does not replace it any more.
+/// Whether a client has changed the version's tags or locks. An import no longer replaces such a version.
 pub(crate) fn is_annotated(row: &ObjectVersion) -> bool {
     row.body().is_some_and(|body| body.annotations.is_some())
 }
 
-/// No access key has this form, so a sealed secret of a user never opens here.
+/// No access key has this form, so a sealed secret of a user can't be unsealed in this context.
 const SEALING_CONTEXT: &str = "import/";
 
 /// Whether the secret key of a bucket's source is sealed under this version of the cluster key.
@@ -356,7 +359,7 @@ pub(crate) fn is_sealed_under(bucket: &BucketRow, version: u32) -> bool {
     sealed.is_some_and(|sealed| key_version(&sealed) == Ok(version))
 }
 
-/// The id of a version at its source, if clients can name it here: one in the form of our own ids would name another
+/// The id of a version at its source, if clients can use it here. An id in the form of our own ids would name another
 /// version (ADR 0158).
 fn kept_id(id: &str) -> Option<String> {
     match id.parse() {
@@ -385,8 +388,8 @@ impl Inner {
         if bucket.settings.object_lock.is_none() {
             (attributes.retention, attributes.legal_hold) = (None, None);
         }
-        // The chunks of an encrypted object are numbered from the start of their part, and these are cut without regard
-        // to parts: it is stored as one.
+        // The chunks of an encrypted object are numbered from the start of their part, but imported chunks are cut
+        // without regard to parts. So the object is stored as a single part.
         let parts = if new.is_some() { Vec::new() } else { parts };
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
         let stored = store_body(self, self.code_of(bucket), bytes, Some(size), OBJECT_SIZE_MAX, cipher).await?;

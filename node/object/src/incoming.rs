@@ -1,11 +1,12 @@
 //! Gathers the bytes of an incoming body into chunks; the memory reserved grows with what arrives.
 //!
-//! A chunk begins in a small piece of memory, and gets that of a whole chunk once the piece is full. When memory is
-//! short, only clients that send quickly get or keep it. Data of the others is gathered on disk (`spool`), and needs
-//! the memory of a chunk only once it is complete.
+//! A chunk begins in a small piece of memory, and gets the memory for a whole chunk once the piece is full. When memory
+//! is short, only clients that send quickly get or keep that memory. Data of slower clients is gathered on disk
+//! (`spool`), and needs the memory of a chunk only once it is complete.
 //!
 //! Invariants: no memory is held before the first byte of a chunk has arrived; a body that waits for memory holds a
-//! small piece at most, so that bodies can't wait for each other; a chunk has the same bytes whichever way it took.
+//! small piece at most, so that bodies can't wait for each other; a chunk has the same bytes whether it was gathered in
+//! memory or on disk.
 
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ impl Incoming {
         Self { body, rest: Bytes::new(), ended: false, md5, copies }
     }
 
-    /// Whether all of it was taken, as far as is known.
+    /// Whether the whole body was consumed, as far as is known.
     pub(crate) fn is_over(&self) -> bool {
         self.ended && self.rest.is_empty()
     }
@@ -155,7 +156,7 @@ impl Incoming {
         Ok(true)
     }
 
-    /// Gathers the rest of a chunk on disk, after its first `bytes`. `permit` is for these.
+    /// Gathers the rest of a chunk on disk, after its first `bytes`. `permit` covers these bytes.
     async fn spool(
         &mut self,
         inner: &Inner,

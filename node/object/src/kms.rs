@@ -3,7 +3,7 @@
 //! The list contains no key material. A key's versions are derived from the cluster's key (`encryption`), so that a
 //! node which does not have the current list yet can still read.
 //!
-//! Invariants: a key that is not in the list seals nothing; only a disabled key prevents opening.
+//! Invariants: a key that is not in the list can't be used for sealing; unsealing is refused only for a disabled key.
 
 use std::fmt;
 

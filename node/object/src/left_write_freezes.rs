@@ -3,14 +3,14 @@
 //!
 //! Each node periodically checks the write freezes that it can decide about. In the catalog it ends the attempts that
 //! it led itself before its last start; the catalog's leader ends attempts of other nodes that have lasted longer than
-//! any agreement takes. That is decisive: an attempt that lost the catalog's write freeze can't commit. The leader of
-//! each partition queries the outcome of an attempt that holds a write freeze there from the attempt's datacenter, and
-//! lifts the write freeze when the attempt is over. So no notification is needed to lift a write freeze, and no clock
-//! is trusted. The write freezes of a deleted bucket are permanent: the partition records this once, and later rounds
-//! skip them.
+//! any agreement takes. This decides the outcome, because an attempt that lost the catalog's write freeze can't commit.
+//! The leader of each partition queries the outcome of an attempt that holds a write freeze there from the attempt's
+//! datacenter, and lifts the write freeze when the attempt is over. So no notification is needed to lift a write
+//! freeze, and no clock is trusted. The write freezes of a deleted bucket are permanent: the partition records this
+//! once, and later rounds skip them.
 //!
-//! Invariants: a write freeze is lifted only after a response of the catalog that decides about it; while that is
-//! unreachable the write freeze stays, because the change that it protects may have been committed. Limits:
+//! Invariants: a write freeze is lifted only after a response from the catalog that decides its outcome. While that
+//! catalog is unreachable the write freeze stays, because the change that it protects may have been committed. Limits:
 //! `PAGE_WRITE_FREEZES` of a partition per round, one request for each attempt, and none to a datacenter that did not
 //! respond earlier in the same round.
 
@@ -65,7 +65,7 @@ impl Objects {
 /// State that is kept between rounds.
 #[derive(Default)]
 struct Rounds {
-    /// Since when this node, as the catalog's leader, has seen the attempts of others undecided.
+    /// Since when this node, as the catalog's leader, has seen each attempt of another node as undecided.
     undecided: BTreeMap<(BucketId, WriteFreezeAttempt), Instant>,
     /// The bucket after which each partition's next page starts.
     after: BTreeMap<PartitionId, BucketId>,
@@ -78,7 +78,7 @@ impl Rounds {
         match self.abandoned(inner) {
             Ok(abandoned) => {
                 for (bucket, attempt) in abandoned {
-                    // Without the catalog's write freeze it can't commit any more.
+                    // Without the catalog's write freeze the attempt can't commit any more.
                     match inner.meta.write_freeze(PartitionId::CATALOG, bucket, attempt, false).await {
                         Ok(()) => tracing::info!(%bucket, "a deletion or move that lost its coordinator is aborted"),
                         Err(error) => failed(meta_error(error)),

@@ -115,7 +115,7 @@ pub use version_name::VersionName;
 pub use write_freezing::{freeze_bucket, write_freeze_outcome};
 pub use written_places::{WRITTEN_HEADER, WrittenPlaces, WrittenPlacesError};
 
-// Types of rows that requests and responses carry: gateways see this crate and nothing below it.
+// Types of rows that requests and responses carry: gateways depend on this crate, not on the layers below it.
 pub use meridian_replicator::{LossBudget, WhenUnreachable, WhenUnreachableError};
 
 pub use meridian_index::{

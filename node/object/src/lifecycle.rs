@@ -1,11 +1,12 @@
 //! Lifecycle rules: which objects a bucket's owner wants to be deleted, and when. This module has the rules and their
 //! evaluation for the versions of a key, as pure functions; `worker` reads the rows and acts.
 //!
-//! A version is expired by the datacenter that wrote it. Another one does so only when it is overdue by `grace`, so
-//! that an expiry leaves one delete marker and not one for each datacenter, and continues when a datacenter is lost.
+//! A version is expired by the datacenter that wrote it. Another datacenter expires it only when it is overdue by
+//! `grace`. So an expiry leaves one delete marker instead of one per datacenter, and versions still expire when a
+//! datacenter is lost.
 //!
-//! Invariants: a decision names the stamp of the version that it saw, and is refused if there is a newer one since;
-//! nothing is decided about a version whose position among its neighbours is unknown.
+//! Invariants: a decision names the stamp of the version that it saw, and is refused if a newer version was written
+//! since; nothing is decided about a version whose position among its neighbours is unknown.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html>
 
@@ -53,9 +54,9 @@ pub enum Expiry {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoncurrentExpiry {
-    /// After a newer version replaced it.
+    /// Days after a newer version replaced this one.
     pub days: u32,
-    /// How many of the newest are kept whatever their age.
+    /// How many of the newest noncurrent versions are kept whatever their age.
     pub keep: u32,
 }
 
@@ -74,7 +75,7 @@ impl LifecycleFilter {
     }
 }
 
-/// The time when an action is due that happens `days` after `from_unix_ms`. Real days end at midnight UTC (S3); the
+/// The due time of an action that happens `days` after `from_unix_ms`. Real days end at midnight UTC (S3); the
 /// shorter days of tests don't.
 pub fn due_unix_ms(from_unix_ms: u64, days: u32, day_ms: u64) -> u64 {
     let due = from_unix_ms.saturating_add(u64::from(days).saturating_mul(day_ms));

@@ -19,7 +19,7 @@ use meridian_meta::ReadView;
 pub struct ListRequest {
     pub bucket: BucketName,
     pub prefix: String,
-    /// An empty one counts as none.
+    /// An empty delimiter counts as none.
     pub delimiter: Option<String>,
     /// Exclusive: only keys and common prefixes above it are listed.
     pub after: Option<String>,
@@ -58,7 +58,7 @@ impl Objects {
 }
 
 impl Inner {
-    /// A page without what is only in the store that the bucket is imported from.
+    /// A page without the objects that exist only in the store that the bucket is imported from.
     pub(crate) async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
         let limit = request.limit;
         let views = self.read_all().await?;

@@ -1,11 +1,11 @@
 //! Buckets with a loss budget (`loss-within-budget`): a write is acknowledged at once while another datacenter is at
-//! most that far behind, and otherwise waits until another datacenter has it, entry and bytes.
+//! most that far behind, and otherwise waits until another datacenter has both its log entry and its bytes.
 //!
 //! `meridian_replicator::LossBudget` decides twice: when a write arrives, so that one that would be refused transfers
 //! no bytes, and when it is durable here.
 //!
-//! Invariants: the decision that counts is made after the write was committed; a write that is refused then is kept,
-//! and its response says so; at most `REMOTE_WAITS_MAX` writes wait at once.
+//! Invariants: the decision that counts is made after the write was committed; a write that is refused at that point is
+//! kept, and its response says so; at most `REMOTE_WAITS_MAX` writes wait at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use crate::{ObjectError, Objects, RemoteError};
 
 /// From this level on every datacenter understands the loss budget of a bucket.
 const LOSS_BUDGET_LEVEL: FeatureLevel = FeatureLevel(2);
-/// Below it most writes would wait: other datacenters report about once a second.
+/// With a smaller budget most writes would wait, because other datacenters report about once a second.
 const MAX_LOSS_MS_MIN: u64 = 1_000;
 const ARGUMENT: &str = "max-loss";
 
-/// What a loss budget did to a write.
+/// The effect of a loss budget on a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BudgetEvent {
-    /// It was acknowledged once another datacenter had it.
+    /// The write was acknowledged once another datacenter had it.
     Waited,
-    /// It was refused, or its response was an error.
+    /// The write was refused, or its response was an error.
     Refused,
-    /// It was acknowledged without a copy elsewhere although the budget was used up.
+    /// The write was acknowledged without a copy elsewhere although the budget was used up.
     Uncovered,
 }
 
@@ -84,7 +84,7 @@ impl Objects {
     /// Waits for a copy in another datacenter if the budget requires it.
     ///
     /// # Errors
-    /// `NotAcknowledged`: there is none within the limit, and the budget refuses such writes. The write stands.
+    /// `NotAcknowledged`: no copy exists within the time limit, and the budget refuses such writes. The write is kept.
     pub(crate) async fn await_within_budget(
         &self,
         through: Timestamp,
@@ -93,7 +93,7 @@ impl Objects {
     ) -> Result<(), ObjectError> {
         let inner = &self.inner;
         let copied = match inner.acknowledgement(budget, inner.copies_of(written)) {
-            // Nothing that another datacenter reports covers bytes that it does not have to store.
+            // The reports of another datacenter do not cover bytes that it is not required to store.
             Acknowledgement::Now if !inner.is_kept_here_alone(&written.volumes) => return Ok(()),
             Acknowledgement::Now | Acknowledgement::WithCopy => inner.await_one_copy(through, written).await,
             Acknowledgement::Unreachable => Err(unreachable("no other datacenter responds")),
@@ -121,8 +121,8 @@ impl Inner {
         budget.acknowledgement(self.clock.wall(), &known, usize::from(copies) < known.len())
     }
 
-    /// In how many other datacenters all bytes of a write are: the parts of an upload may have been stored under another
-    /// code than the bucket has now.
+    /// The number of other datacenters that store all bytes of a write. The parts of an upload may have been stored
+    /// under another code than the bucket has now.
     fn copies_of(&self, written: &Written) -> u8 {
         let records = written.volumes.iter().filter_map(|volume| self.control.volume(*volume));
         let fewest = records.map(|record| u8::try_from(record.mirrors.len()).unwrap_or(u8::MAX)).min();
@@ -132,7 +132,7 @@ impl Inner {
     /// Notes the budget of a bucket for the response, and refuses a write that could not be acknowledged.
     ///
     /// # Errors
-    /// `Unavailable`, with what an operator can do.
+    /// `Unavailable`, with advice for the operator.
     pub(crate) fn admit_within_budget(&self, row: &BucketRow) -> Result<(), ObjectError> {
         let Some(of) = BudgetOf::bucket(row) else { return Ok(()) };
         self.trace.note_budget(of);
@@ -154,8 +154,8 @@ impl Inner {
         )))
     }
 
-    /// Waits until one other datacenter has a write with all of its bytes; if none stores all of them, for all that
-    /// store some.
+    /// Waits until one other datacenter has a write with all of its bytes. If no datacenter stores all of the bytes,
+    /// waits for every datacenter that stores some.
     async fn await_one_copy(&self, through: Timestamp, written: &Written) -> Result<(), RemoteError> {
         if written.unstamped {
             return Err(unreachable("its place in the log could not be read"));
@@ -163,7 +163,7 @@ impl Inner {
         if self.is_kept_here_alone(&written.volumes) {
             return Err(unreachable("the code under which some of its bytes were stored keeps no copy elsewhere"));
         }
-        // Waiting for a place takes as long as the writes before this one, which have a limit.
+        // The wait for a slot is bounded, because the writes ahead of this one have a time limit.
         let _place = self.remote_waits.acquire().await;
         let Some(holders) = self.holders(&written.volumes).filter(|_| !written.everywhere) else {
             let others = self.buckets.others_count();

@@ -1,9 +1,9 @@
-//! MD5 of several bodies at once: each has a lane of the processor's vector registers.
+//! Computes the MD5 of several bodies at once. Each body uses one lane of the processor's vector registers.
 //!
 //! The MD5 of one body is sequential and limited to about 0.6 GB per second, and S3 requires one for every object.
 //! Eight bodies in parallel take little longer than one. So one thread of the process hashes all large bodies while
-//! they arrive, as many as there are sending clients. It starts when it has pieces of as many bodies as recently
-//! arrived together, eight at most, or when a body waits for its hash. New pieces join between two steps.
+//! they arrive, as many as there are sending clients. The thread starts hashing when it has pieces of as many bodies as
+//! recently arrived together, eight at most, or when a body waits for its hash. New pieces join between two steps.
 //!
 //! Invariants: a body is hashed in order, because the thread has one piece of it at a time; the digests are those of
 //! `Md5` (tested against another implementation); at most `QUEUE_MAX` pieces wait for the thread, and at most
@@ -27,14 +27,14 @@ const LANES_MAX: usize = 16;
 const LANES_HALF: usize = 8;
 /// Bytes hashed of each body before new pieces can join.
 const STEP_SIZE: usize = 64 << 10;
-/// The most pieces that wait for a lane; further ones wait for a place in the queue.
+/// The most pieces that wait for a lane; further ones wait for room in the queue.
 const QUEUE_MAX: usize = 256;
 
 /// Up to this size, hashing costs less than passing the data to another thread.
 const INLINE_SIZE_MAX: usize = 64 << 10;
 /// The smallest piece that is passed on before the end of a body.
 const PIECE_SIZE_MIN: usize = 256 << 10;
-/// A body whose hash is this far behind waits for it.
+/// A body waits for the thread when this many of its bytes are not hashed yet.
 const WAITING_SIZE_MAX: usize = 512 << 10;
 /// The most bytes held of one body until they are hashed: the piece in the thread, and what has arrived since.
 pub(crate) const UNHASHED_SIZE_MAX: usize = 2 * WAITING_SIZE_MAX;
@@ -140,7 +140,7 @@ impl BodyMd5 {
 }
 
 impl Drop for BodyMd5 {
-    /// Finishes a piece whose client has disconnected without waiting for other bodies.
+    /// If the client has disconnected, makes the thread finish its piece without waiting for other bodies.
     fn drop(&mut self) {
         if let Hashed::Away(_) = self.state
             && let Ok(queue) = queue()
@@ -209,7 +209,7 @@ fn run(mut messages: mpsc::Receiver<Message>) {
                 Some(Message::Hurry) => {
                     hurries = true;
                     if waits {
-                        wanted = lanes.len(); // the others are slow, or gone
+                        wanted = lanes.len(); // the other bodies are slow or have ended
                     }
                 }
                 None if waits => return,

@@ -90,7 +90,7 @@ async fn acquire(budget: &Arc<Semaphore>, size: usize, wait: Duration) -> Result
     }
 }
 
-/// Releases what a reservation has beyond `size` bytes.
+/// Shrinks a reservation to at most `size` bytes.
 pub(crate) fn trim(permit: &mut OwnedSemaphorePermit, size: usize) {
     drop(permit.split(permit.num_permits().saturating_sub(size)));
 }

@@ -3,8 +3,8 @@
 //! A lane fetches slightly more than its share of the page, and more only when it runs out, so that a page of a
 //! thousand keys does not read a thousand rows of every partition.
 //!
-//! Invariants: lanes are in ascending order of `at`; the page is too, without duplicates of `at` (many lanes return the
-//! same common prefix); a page is truncated exactly when an item follows its last one.
+//! Invariants: lanes are in ascending order of `at`; the page has the same order, without duplicates of `at` (many
+//! lanes return the same common prefix); a page is truncated exactly when an item follows its last one.
 
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};

@@ -44,7 +44,7 @@ pub struct ObjectsConfig {
     pub chunk_budget_bytes: usize,
     /// Where chunks of slow uploads are gathered.
     pub spool: Arc<Spool>,
-    /// Seal secret keys; the same in every datacenter.
+    /// The keys that seal secret keys. They are the same in every datacenter.
     pub cluster_keys: ClusterKeys,
     /// The keys that objects may be encrypted under.
     pub kms: Arc<dyn KmsKeys>,
@@ -63,7 +63,7 @@ pub struct Objects {
 pub(crate) struct Inner {
     shared: Arc<Shared>,
     pub(crate) trace: RequestTrace,
-    /// Operations see nothing of the stores that buckets are imported from.
+    /// If set, operations ignore the stores that buckets are imported from.
     pub(crate) is_here_only: bool,
 }
 
@@ -132,7 +132,7 @@ impl Objects {
         Self { inner: Inner { shared: Arc::new(shared), trace: RequestTrace::default(), is_here_only: false } }
     }
 
-    /// The same objects for one request: what its operations read and write is recorded in `trace`.
+    /// A handle for one request, which records the reads and writes of its operations in `trace`.
     #[must_use]
     pub fn traced(&self, trace: &RequestTrace) -> Self {
         Self { inner: Inner { trace: trace.clone(), ..self.inner.clone() } }
@@ -171,7 +171,7 @@ impl Inner {
     /// A view of one partition that holds everything acknowledged before the call.
     pub(crate) async fn read(&self, partition: PartitionId) -> Result<ReadView, ObjectError> {
         if let Some(reason) = self.remote.missing_metadata() {
-            return Err(ObjectError::unavailable(reason)); // what is not here yet must not look as if it did not exist
+            return Err(ObjectError::unavailable(reason)); // data not yet copied must not appear to be absent
         }
         match tokio::time::timeout(READ_WAIT, self.meta.read(partition)).await {
             Ok(view) => view.map_err(meta_error),

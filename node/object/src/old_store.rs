@@ -1,10 +1,10 @@
-//! The interface to the store that a bucket is being imported from, and reads of what has not arrived from there.
+//! The interface to the store that a bucket is being imported from, and reads of objects that are not imported yet.
 //!
 //! While a bucket has an import document, a read looks at the old store too, unless a client has written or deleted the
 //! key here. Small objects are imported at once and then read here; the bytes of large ones are passed on.
 //!
 //! Invariants: what clients wrote or deleted here is never replaced by the old store's state (import-yields); if the
-//! old store does not respond, a read returns what is here, and an error only if nothing is.
+//! old store does not respond, a read returns the local data, and fails only if there is none.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -29,12 +29,13 @@ use crate::{
 };
 use crate::{Objects, VersionsPage};
 
-/// Keys of the pages that follow an empty one (S3).
+/// The number of keys requested for the pages that follow an empty page (S3).
 const PAGE_AFTER_EMPTY: usize = 1000;
-/// The most pages of the old store that one listing reads to learn whether folders are empty. Others are listed.
+/// The most pages of the old store that one listing reads to learn whether folders are empty. Folders that remain
+/// unchecked are listed.
 const FOLDER_PAGES_MAX: usize = 16;
 
-/// What this datacenter has under a key, or of the version that a request names.
+/// The local state of a key, or of the version that a request names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Here {
     Nothing,
@@ -47,13 +48,13 @@ pub enum Here {
     Written,
 }
 
-/// What the old store has in addition.
+/// The state of a key in the old store, relative to the local state.
 pub enum There {
-    /// Nothing newer.
+    /// The old store has nothing newer.
     Same,
-    /// It is here now: read again.
+    /// The object has just been imported. The caller must read it again.
     Arrived,
-    /// An object that is too large to wait for. It arrives in the background.
+    /// An object that is too large to wait for. It is imported in the background.
     Object(Box<OldObject>),
 }
 
@@ -70,7 +71,7 @@ pub trait OldBytes: Send + Sync {
     /// The parts of an object that was uploaded in parts, for a request that names one.
     ///
     /// # Errors
-    /// `Unavailable` when the old store does not respond or does not say them.
+    /// `Unavailable` when the old store does not respond or does not report the parts.
     async fn parts(&self) -> Result<Vec<PartSize>, ObjectError>;
 
     /// # Errors
@@ -118,7 +119,7 @@ impl Objects {
         let _ = self.inner.old_store.set(old_store);
     }
 
-    /// The same objects without what is only in old stores: for the import itself.
+    /// A handle that ignores the old stores. The import itself uses it.
     #[must_use]
     pub fn here_only(&self) -> Self {
         let mut objects = self.clone();
@@ -136,10 +137,10 @@ impl Inner {
         self.old_store.get().cloned()
     }
 
-    /// Imports what the old store has under a key, for an operation that needs it here.
+    /// Imports the old store's object under a key, for an operation that needs it locally.
     ///
     /// # Errors
-    /// `Unavailable` when nothing is here and the old store does not respond.
+    /// `Unavailable` when the key has no local row and the old store does not respond.
     pub(crate) async fn bring(
         &self,
         bucket: &BucketRow,
@@ -200,7 +201,7 @@ impl Inner {
             Some(VersionName::Own(version)) => queries::version_row(&view, bucket.id, key, *version),
             Some(VersionName::Original(id)) => queries::imported_row(&view, bucket.id, key, id),
         };
-        // A version with an id does not change, and the ids of what was written here exist nowhere else.
+        // A version with an id does not change, and the ids of versions written here exist nowhere else.
         let has_id = version.is_some_and(|version| *version != VersionName::Own(VersionId::Null));
         let is_own = matches!(version, Some(VersionName::Own(id @ VersionId::Stamp(_))) if !id.is_imported());
         Ok(match row.map_err(index_error)?.filter(|row| !is_withdrawn(row)) {
@@ -213,7 +214,7 @@ impl Inner {
         })
     }
 
-    /// A page of a bucket with what is only in its old store.
+    /// A page of a bucket, including the objects that exist only in its old store.
     pub(crate) async fn list_with_old(
         &self,
         old_store: &dyn OldStore,
@@ -233,12 +234,12 @@ impl Inner {
             if !page.entries.is_empty() || !page.common_prefixes.is_empty() || !page.truncated {
                 return Ok(page);
             }
-            // Clients had deleted everything in it.
+            // Clients have deleted every object of this page, so read the next one.
             (request.after, request.limit) = (page.next, limit.max(PAGE_AFTER_EMPTY));
         }
     }
 
-    /// Removes from a page of the old store what clients have deleted here.
+    /// Removes the objects that clients have deleted here from a page of the old store.
     async fn remove_deleted_objects(
         &self,
         old_store: &dyn OldStore,
@@ -277,7 +278,7 @@ impl Inner {
         here: &ListPage,
         there: &mut ListPage,
     ) -> Result<(), ObjectError> {
-        // The page from here says nothing about folders behind its end.
+        // The local page has no information about folders after its end.
         let is_covered = |folder: &&String| !here.truncated || here.next.as_ref().is_some_and(|end| *folder <= end);
         let missing = there.common_prefixes.iter().filter(|it| here.common_prefixes.binary_search(it).is_err());
         let mut pages = 0;
@@ -301,7 +302,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Those of these prefixes that have a version or a delete marker here.
+    /// Returns the prefixes that have a version or a delete marker here.
     async fn with_versions(&self, bucket: BucketId, prefixes: Vec<String>) -> Result<Vec<String>, ObjectError> {
         if prefixes.is_empty() {
             return Ok(prefixes);
@@ -331,7 +332,7 @@ impl Inner {
                 let PartitionId(partition) = partition_of(bucket, &key, partitions);
                 let view = &views[usize::from(partition)];
                 Ok(match queries::object_row(view, bucket, &key)? {
-                    // One that was written since the page was read is shown as it was before.
+                    // An object that was written since the page was read is shown as it was before.
                     Some(row) if !row.is_imported() && !row.kind.is_visible() => ListedState::Deleted,
                     Some(row) if !row.is_imported() => ListedState::Shown,
                     _ if !queries::removed_imports(view, bucket, &key)?.is_empty() => ListedState::HasRemovals,
@@ -350,7 +351,7 @@ impl Inner {
         bucket: &BucketRow,
         mut request: ListVersionsRequest,
     ) -> Result<VersionsPage, ObjectError> {
-        // Both stores continue at the same place.
+        // Both stores continue at the same position.
         if let (Some(key), Some(version)) = (&request.after_key, &request.after_version)
             && let Some(place) = self.place_of(bucket.id, key, version).await?
         {
@@ -373,7 +374,8 @@ impl Inner {
                     None => true,
                     Some(row) if row.kind == VersionKind::Tombstone => row.is_imported(),
                     Some(row) if row.version == VersionId::Null => row.is_imported() && !nulls.contains(&version.key),
-                    // It is on the page from here, too, unless it has arrived since: the merge knows it by its place.
+                    // The version is on the local page too, unless it was imported since. The merge detects the
+                    // duplicate by its position.
                     Some(row) => row.version == version.version,
                 };
                 if is_listed {
@@ -410,7 +412,7 @@ impl ReadRow {
     }
 }
 
-/// The row here of a version that the old store lists.
+/// The local row of a version that the old store lists.
 fn row_of(view: &dyn KvRead, id: BucketId, version: &VersionInfo) -> Result<Option<ObjectVersion>, IndexError> {
     let VersionName::Original(name) = &version.shown_version else {
         return queries::version_row(view, id, &version.key, version.version);
@@ -423,7 +425,7 @@ fn row_of(view: &dyn KvRead, id: BucketId, version: &VersionInfo) -> Result<Opti
 /// What a listing shows of a key that the old store lists.
 enum ListedState {
     Shown,
-    /// By a client, here.
+    /// A client has deleted the key here.
     Deleted,
     /// A client has removed versions here, and the old store may list one of them.
     HasRemovals,
@@ -442,8 +444,8 @@ fn common_end<K: Ord>(here: Option<K>, there: Option<K>) -> Option<K> {
     }
 }
 
-/// Merges two pages of the same request. Of a key in both, the newer object is listed; one that was written here always
-/// is.
+/// Merges two pages of the same request. For a key in both pages, the newer object is listed. An object that was
+/// written here always takes precedence.
 fn merge_pages(here: ListPage, there: ListPage, limit: usize) -> ListPage {
     let end_of = |page: &ListPage| page.next.clone().filter(|_| page.truncated);
     let end = common_end(end_of(&here), end_of(&there));
@@ -482,7 +484,7 @@ fn merge_pages(here: ListPage, there: ListPage, limit: usize) -> ListPage {
 /// The order of a page of versions: by key, the newest first. A common prefix has no place.
 type VersionAt = (String, Option<Reverse<Stamp>>);
 
-/// The end of a page from here: its last version or common prefix.
+/// The end of a local page: its last version or common prefix.
 fn end_here(page: &VersionsPage) -> Option<VersionAt> {
     let version = page.versions.last().map(at_of);
     let prefix = page.common_prefixes.last().map(|prefix| (prefix.clone(), None));

@@ -75,7 +75,7 @@ impl Preconditions {
         Ok(())
     }
 
-    /// The same for the source of a copy, for which a 304 would be meaningless (S3 CopyObject).
+    /// Like `check`, for the source of a copy, for which a 304 would be meaningless (S3 CopyObject).
     pub(crate) fn check_source(&self, etag: &str, last_modified_unix_ms: u64) -> Result<(), ObjectError> {
         self.check(etag, last_modified_unix_ms).map_err(|error| match error {
             ObjectError::NotModified { .. } if self.if_none_match.is_some() => {
@@ -94,8 +94,8 @@ impl Preconditions {
 }
 
 impl RangeSpec {
-    /// The bytes that it selects of an object of `size` bytes; an end beyond the object is reduced. The last bytes of
-    /// an empty object are an empty range, as in S3 and unlike in RFC 9110.
+    /// The bytes that this range selects in an object of `size` bytes. An end beyond the object is clamped. The last
+    /// bytes of an empty object are an empty range, as in S3 and unlike in RFC 9110.
     ///
     /// # Errors
     /// `InvalidRange` when it contains no byte of the object.

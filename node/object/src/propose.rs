@@ -82,7 +82,8 @@ impl Inner {
 }
 
 impl Inner {
-    /// Notes what the response reveals: its own stamp, or, if it has none, everything that the partition has applied.
+    /// Records the state that the response reveals: the outcome's stamp or, if it has none, everything that the
+    /// partition has applied.
     async fn note_outcome(&self, partition: PartitionId, outcome: &Outcome) {
         match outcome {
             Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. } | Outcome::Completed { stamp, .. } => {
@@ -159,7 +160,7 @@ pub(crate) fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectEr
     })
 }
 
-/// A bug of ours: an operation returned the outcome of another kind.
+/// The error for an internal bug: an operation returned the outcome of another kind.
 pub(crate) fn unexpected(operation: &'static str, outcome: &Outcome) -> ObjectError {
     ObjectError::Storage(format!("{operation} returned {outcome:?}"))
 }

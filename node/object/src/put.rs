@@ -95,7 +95,7 @@ impl Objects {
         check_md5(request.content_md5, stored.md5)?;
         let checksums = request.finish.map_or(Ok(Vec::new()), |finish| finish())?;
         let (size, etag) = (stored.size, NewEncryption::etag(new.as_ref(), stored.md5));
-        // Others may have written while the body was received.
+        // Other clients may have written while the body was received.
         inner.check_quota(&bucket, &request.key, Addition::Object { size }).await?;
         let body = ObjectBody {
             size,
@@ -108,7 +108,8 @@ impl Objects {
         };
         let committed = inner.commit_object(&bucket, &request.key, body, &request.condition).await;
         if let Err(ObjectError::PreconditionFailed(_)) = committed {
-            // It held before the body arrived. Check again, to distinguish a deleted object from a changed one.
+            // The condition held before the body arrived. Check again, to distinguish a deleted object from a changed
+            // one.
             inner.check_condition_early(&bucket, &request.key, &request.condition).await?;
         }
         let (stamp, version, replaced) = committed?;
@@ -152,7 +153,7 @@ impl Inner {
             }
             _ => return Ok(()),
         };
-        // The refusal reveals what the partition has.
+        // The refusal reveals the partition's state.
         self.trace.note_view(partition, &view, self.config.datacenter);
         Err(refusal)
     }

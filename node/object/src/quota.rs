@@ -1,11 +1,11 @@
 //! Quotas: the most that a bucket, or all buckets of an account, may store.
 //!
-//! What counts are the bytes and the number of all versions, and the bytes of the parts of unfinished uploads in this
+//! A quota covers the bytes and the number of all versions, and the bytes of the parts of unfinished uploads in this
 //! datacenter. The partitions count them (`meridian_index::Usage`). A write is checked before its body is received, if
 //! its size is known, and again before it is committed.
 //!
-//! Quotas are no part of `apply`, because a partition knows only its own share. So they can be exceeded by what is
-//! written at the same time: on other nodes and in other datacenters within `USAGE_AGE_MAX` and the replication lag.
+//! Quotas are not checked in `apply`, because a partition knows only its own share. So they can be exceeded by
+//! concurrent writes on other nodes and in other datacenters, within `USAGE_AGE_MAX` and the replication lag.
 //!
 //! Invariants: a write is refused only by counts that were read after it arrived, unless a partition can't be read; a
 //! write that adds nothing is never refused, and a delete is not even checked.
@@ -40,8 +40,8 @@ const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
 const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a write waits for new counts. After that the last known ones decide.
 const USAGE_WAIT: Duration = Duration::from_secs(2);
-/// Exact readings of the same usage begin at least this far apart. Without it a client above its quota would make all
-/// partitions count for each of its writes. The writes wait for the next reading and share it.
+/// Exact readings of the same usage begin at least this far apart. Without this limit a client above its quota would
+/// make all partitions count for each of its writes. The writes wait for the next reading and share it.
 const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The most buckets and accounts whose usage is cached; above it the whole cache is cleared.
 const SUBJECTS_MAX: usize = 1024;
@@ -90,7 +90,7 @@ impl fmt::Display for Quota {
 impl FromStr for Quota {
     type Err = std::num::ParseIntError;
 
-    /// Ignores limits that it does not know: a newer release may have written them.
+    /// Ignores unknown limits, because a newer release may have written them.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut quota = Self::default();
         for (name, limit) in text.split(' ').filter_map(|word| word.split_once('=')) {
@@ -108,16 +108,17 @@ fn is_account(profile: &Profile) -> bool {
     profile.account.is_none() && profile.kind == MemberKind::User
 }
 
-/// What the buckets of this datacenter store.
+/// The usage of the buckets in this datacenter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UsageReport {
     /// Buckets that store nothing are omitted.
     pub buckets: BTreeMap<BucketId, Usage>,
-    /// False after an upgrade, until everything that the earlier release wrote is counted: the usage is too low.
+    /// False after an upgrade, until everything that the earlier release wrote is counted. Until then the reported
+    /// usage is too low.
     pub is_complete: bool,
 }
 
-/// What a write adds to its bucket.
+/// The usage that a write adds to its bucket.
 pub(crate) enum Addition {
     Object {
         size: u64,
@@ -141,7 +142,7 @@ impl Addition {
     }
 }
 
-/// What a quota applies to.
+/// The bucket or account that a quota applies to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Subject {
     Bucket(BucketId),
@@ -174,22 +175,22 @@ impl Limit {
     }
 }
 
-/// What a subject stores, as last read.
+/// The usage of a subject, as last read.
 #[derive(Default)]
 struct Known {
     read_at: Option<Instant>,
-    /// When the last reading of everything that was acknowledged began.
+    /// The start time of the last exact reading, which includes all acknowledged writes.
     exact_at: Option<Instant>,
     /// Includes the writes that were allowed since. They may be counted twice, which only makes the next reading
     /// earlier.
     used: Stored,
 }
 
-/// What has to be done before a write is allowed or refused.
+/// The decision on a write, or the next step that is needed to reach one.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     Allowed,
-    /// With what is stored already.
+    /// The write would exceed the quota. Contains the current usage.
     Exceeded(Stored),
     /// Read the usage, exactly or as this node has applied it, and decide again.
     Read {
@@ -200,10 +201,10 @@ enum Decision {
 }
 
 impl Known {
-    /// Decides on a write that adds this. `exact_since`: only a reading that began then or later may refuse it; `None`:
-    /// any recent one.
+    /// Decides on a write that adds `added`. Only a reading that began at `exact_since` or later may refuse the write.
+    /// If `exact_since` is `None`, any recent reading may.
     fn decide(&mut self, quota: Quota, added: Stored, exact_since: Option<Instant>, now: Instant) -> Decision {
-        // What this node has applied is recent enough to allow a write. A refusal needs everything that was
+        // This node's applied state is recent enough to allow a write. A refusal needs everything that was
         // acknowledged, such as a delete through another node.
         if self.read_at.is_none_or(|at| now.saturating_duration_since(at) > USAGE_AGE_MAX) {
             return Decision::Read { is_exact: false };
@@ -238,7 +239,7 @@ impl KnownUsage {
 }
 
 impl Objects {
-    /// What each bucket stores in this datacenter, including everything that was acknowledged before the call.
+    /// The usage of each bucket in this datacenter, including everything that was acknowledged before the call.
     ///
     /// # Errors
     /// `Unavailable` when a partition can't be read.
@@ -266,7 +267,7 @@ impl Objects {
         self.inner.bucket_row_linearizable(name).await
     }
 
-    /// Limits what all buckets of a user store together.
+    /// Limits the total usage of all buckets of a user.
     ///
     /// # Errors
     /// `UserRefused` with `NotFound`; `InvalidArgument` for a user that owns no buckets; `Busy`, `Unavailable`.
@@ -326,7 +327,8 @@ impl Inner {
             if self.exceeds(limit, addition.stored(), None).await.is_none() {
                 continue;
             }
-            // Reading what is replaced costs less than an exact reading of all partitions, and may make it unnecessary.
+            // Reading the replaced data's size costs less than an exact reading of all partitions, and may make it
+            // unnecessary.
             let added = addition.stored() - self.replaced(bucket, key, &addition).await?;
             if let Some(used) = self.exceeds(limit, added, Some(arrived)).await {
                 return Err(limit.exceeded(used, added));
@@ -335,7 +337,7 @@ impl Inner {
         Ok(())
     }
 
-    /// What is stored already, if a write would exceed the limit. For `exact_since` see `Known::decide`.
+    /// Returns the current usage if a write would exceed the limit. For `exact_since` see `Known::decide`.
     async fn exceeds(&self, limit: &Limit, added: Stored, exact_since: Option<Instant>) -> Option<Stored> {
         let subject = self.known_usage.of(&limit.subject);
         loop {
@@ -345,14 +347,14 @@ impl Inner {
                 Decision::Exceeded(used) => return Some(used),
                 Decision::Read { is_exact } => self.read_usage(&limit.subject, &mut known, is_exact).await,
                 Decision::Wait(next) => {
-                    drop(known); // writes that fit go on
+                    drop(known); // writes within the quota continue
                     tokio::time::sleep_until(next).await;
                 }
             }
         }
     }
 
-    /// Reads the usage again. If that fails, the last known one stays, so that writes to other partitions go on.
+    /// Reads the usage again. If that fails, the last known usage is kept, so that writes to other partitions continue.
     async fn read_usage(&self, subject: &Subject, known: &mut Known, is_exact: bool) {
         if is_exact {
             known.exact_at = Some(Instant::now());
@@ -365,7 +367,7 @@ impl Inner {
         known.read_at = Some(Instant::now());
     }
 
-    /// What a subject stores in all partitions.
+    /// The usage of a subject in all partitions.
     async fn used(&self, subject: &Subject, is_exact: bool) -> Result<Stored, ObjectError> {
         let views = (0..self.config.partitions).map(PartitionId).map(|partition| async move {
             match self.meta.local_view(partition) {
@@ -395,7 +397,7 @@ impl Inner {
         .await
     }
 
-    /// What a write replaces: it is no longer stored afterwards.
+    /// The usage that a write frees by replacing stored data.
     async fn replaced(&self, bucket: &BucketRow, key: &ObjectKey, addition: &Addition) -> Result<Stored, ObjectError> {
         let view = self.read(self.partition(bucket.id, key)).await?;
         if let Addition::Part { upload, number, .. } = addition {

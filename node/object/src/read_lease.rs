@@ -1,10 +1,11 @@
 //! How long a running download may use the row that it began with.
 //!
-//! The bytes of an object are deleted some time after every datacenter has applied that it was replaced or deleted
-//! (reclaim-after-all-members). A download therefore reads its row again from time to time. While the row is there, it
-//! goes on without a limit; after that it ends within `READ_AFTER_REPLACEMENT_MS_MAX`.
+//! The bytes of an object are deleted some time after every datacenter has applied its replacement or deletion
+//! (reclaim-after-all-members). A download therefore reads its row again from time to time. While the row exists, the
+//! download continues without a time limit. After the row is removed, the download ends within
+//! `READ_AFTER_REPLACEMENT_MS_MAX`.
 //!
-//! Invariant: no byte is read later than that after the row was last known to be there.
+//! Invariant: no byte is read more than that time after the row was last known to exist.
 
 use std::time::Duration;
 
@@ -29,9 +30,9 @@ pub(crate) struct ReadLease {
     pub(crate) key: ObjectKey,
     pub(crate) version: VersionId,
     pub(crate) stamp: Stamp,
-    /// Before the read that last found the row.
+    /// The time just before the read that last found the row.
     pub(crate) found_at: Instant,
-    /// The row is gone.
+    /// The row no longer exists.
     pub(crate) is_replaced: bool,
 }
 
@@ -39,7 +40,7 @@ impl ReadLease {
     /// Call it before each piece.
     ///
     /// # Errors
-    /// `Unavailable` when the row has been gone, or could not be read, for too long.
+    /// `Unavailable` when the row has been absent, or could not be read, for too long.
     pub(crate) async fn check(&mut self, inner: &Inner) -> Result<(), ObjectError> {
         if self.found_at.elapsed() < CHECK_INTERVAL {
             return Ok(());

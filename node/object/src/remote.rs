@@ -43,12 +43,14 @@ pub trait RemoteBytes: Send + Sync {
         Err(RemoteError::NotFound { reason: format!("no other datacenter owns {fid:?}") })
     }
 
-    /// Why this datacenter must not answer reads from its metadata: it is still copying them from another one.
+    /// Why this datacenter must not serve reads from its metadata: it is still copying the metadata from another
+    /// datacenter.
     fn missing_metadata(&self) -> Option<String> {
         None
     }
 
-    /// Why this datacenter takes no writes: it leaves the cluster, or the others have given it up.
+    /// Why this datacenter accepts no writes: it is leaving the cluster, or the other datacenters have given it up as
+    /// lost.
     fn write_refusal(&self) -> Option<String> {
         None
     }
@@ -57,7 +59,7 @@ pub trait RemoteBytes: Send + Sync {
     /// keep up (`replication_backpressure`).
     async fn before_append(&self, _size: usize) {}
 
-    /// Waits, within a limit, until this datacenter has everything of other datacenters that the token names
+    /// Waits, within a limit, until this datacenter has all writes of other datacenters that the token names
     /// (session-waits-for-token).
     ///
     /// # Errors
@@ -66,8 +68,8 @@ pub trait RemoteBytes: Send + Sync {
         Ok(())
     }
 
-    /// Waits, within a limit, until every datacenter of `holders`, and at least `needed` others in all, have everything
-    /// of this one up to `through`: entries and, where they store them, bytes (remote-ack-needs-bytes).
+    /// Waits, within a limit, until every datacenter of `holders`, and at least `needed` others in all, have all writes
+    /// of this datacenter up to `through`: entries and, where they store them, bytes (remote-ack-needs-bytes).
     ///
     /// # Errors
     /// `Unreachable` with the names of the datacenters that do not have it, and the reasons.
@@ -80,13 +82,13 @@ pub trait RemoteBytes: Send + Sync {
         Ok(())
     }
 
-    /// What each other datacenter has of this one's writes, by its last report (loss-within-budget).
+    /// Which of this datacenter's writes each other datacenter has, according to its last report (loss-within-budget).
     fn known_copies(&self) -> Vec<KnownCopy> {
         Vec::new()
     }
 
-    /// Waits, within a limit, until one other datacenter has everything of this one up to `through`; one of `among`, if
-    /// given.
+    /// Waits, within a limit, until one other datacenter has all writes of this datacenter up to `through`. If `among`
+    /// is given, only those datacenters count.
     ///
     /// # Errors
     /// `Unreachable` with the names of the datacenters that do not have it, and the reasons.
@@ -98,7 +100,7 @@ pub trait RemoteBytes: Send + Sync {
         Ok(())
     }
 
-    /// Counts what a loss budget did to a write, for the status.
+    /// Counts the effect of a loss budget on a write, for the status.
     fn count_budget(&self, _bucket: BucketId, _event: BudgetEvent) {}
 }
 
@@ -144,7 +146,7 @@ pub trait RemoteBuckets: Send + Sync {
 pub enum WriteFreezeStep {
     Raise,
     Lift,
-    /// Lifts it in the entry that sets the bucket's home (home-takes-all-writes).
+    /// Lifts the write freeze in the entry that sets the bucket's home (home-takes-all-writes).
     Settle(BucketHome),
 }
 
@@ -166,7 +168,7 @@ pub struct WriteFreezePosition {
     pub partition: PartitionId,
     pub incarnation: Incarnation,
     pub sequence: Sequence,
-    /// Chained over the whole log up to it.
+    /// The hash chained over the whole log up to this entry.
     pub hash: EntryHash,
 }
 

@@ -3,9 +3,9 @@
 //! That is possible in buckets without versions, for objects that were written in this datacenter (ADR 0226). All other
 //! objects are copied and deleted.
 //!
-//! Invariants: the object is whole under at least one of its names at any time; a rename whose coordinator fails is
-//! ended by another node (`finish_left_renames`), in the way in which the partition of the new name has decided; the
-//! response says what was decided, whatever step has failed.
+//! Invariants: the object is complete under at least one of its names at any time; a rename whose coordinator fails is
+//! ended by another node (`finish_left_renames`), according to the decision of the new name's partition; the response
+//! reports that decision, whichever step has failed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,11 +30,12 @@ use crate::{
 
 /// From this level on every datacenter understands renames.
 const RENAME_LEVEL: FeatureLevel = FeatureLevel(2);
-/// How often a version is read again that was replaced meanwhile, or is being renamed by another request.
+/// The maximum number of attempts if the version was replaced meanwhile, or is being renamed by another request.
 const ATTEMPTS_MAX: u32 = 8;
 /// The pause after the first attempt that found another rename; it doubles.
 const RENAMED_PAUSE: Duration = Duration::from_millis(10);
-/// The time between two searches for renames whose coordinators failed, and the age from which one counts as such.
+/// The time between two searches for renames whose coordinators failed, and the age at which a rename counts as
+/// abandoned.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 const LEFT_AFTER_MS: u64 = 20_000;
 /// The most loans of a partition that one round ends.
@@ -46,15 +47,15 @@ pub struct RenameRequest {
     pub bucket: BucketName,
     pub from: ObjectKey,
     pub to: ObjectKey,
-    /// On the object that is under the new key.
+    /// The condition on the existing object under the new key.
     pub condition: Condition,
-    /// On the object that is renamed.
+    /// The preconditions on the object that is renamed.
     pub source: Preconditions,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenameOutcome {
-    /// That of the object before, unless it was copied.
+    /// The object's ETag, which is unchanged unless the object was copied.
     pub etag: String,
     pub stamp: Stamp,
     pub is_copied: bool,
@@ -63,7 +64,7 @@ pub struct RenameOutcome {
 }
 
 impl Objects {
-    /// Renames an object. One whose bytes can't stay where they are is copied and deleted.
+    /// Renames an object. An object whose bytes can't stay where they are is copied and deleted.
     ///
     /// # Errors
     /// `NoSuchBucket`, `NoSuchKey`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`; those of `copy`.
@@ -77,7 +78,7 @@ impl Objects {
             GetRequest { bucket: bucket.clone(), key, version: None, range: None, part_number: None, preconditions };
         let ObjectInfo { mut attributes, etag, last_modified_unix_ms, .. } = self.head(read).await?.info;
         source.check_source(&etag, last_modified_unix_ms)?;
-        // Other bytes must not get the ACL and the encryption of these.
+        // If the source is replaced meanwhile, the new content must not get this version's ACL and encryption.
         let preconditions = Preconditions { if_match: Some(EtagMatch::OneOf(vec![etag])), ..Preconditions::default() };
         let encryption = match attributes.encryption.take().map(|encryption| encryption.method) {
             Some(EncryptionMethod::Managed { .. }) => RequestedEncryption::Managed,
@@ -92,7 +93,7 @@ impl Objects {
             key: to,
             metadata: Directive::Copy,
             tags: Directive::Copy,
-            // Locks stay with the old version: to set them needs other permissions.
+            // Locks stay with the old version, because setting them needs other permissions.
             attributes: Attributes { retention: None, legal_hold: None, ..attributes },
             condition,
             changes: false,
@@ -103,7 +104,7 @@ impl Objects {
                 ObjectError::PreconditionFailed("x-amz-copy-source-If-Match") => ObjectError::Busy(REPLACED),
                 error => error,
             })?;
-        // Not by its stamp: an object that is being imported gets another one when it arrives.
+        // Match by ETag, not by stamp: an object that is being imported gets another stamp when it arrives.
         let condition = Condition::Matches(Wanted { etag: Some(copied.etag), ..Wanted::default() });
         let old = DeleteItem { key: from, version: None, condition, bypass_governance: false };
         let is_written = match self.delete(&bucket, old).await {
@@ -120,7 +121,7 @@ impl Objects {
         let RenameRequest { bucket, from, to, condition, source } = request;
         let bucket = inner.bucket_for_write(&bucket).await?;
         let has_level = inner.buckets.feature_level() >= RENAME_LEVEL;
-        // Of a bucket that is being imported, the object may not be here yet.
+        // In a bucket that is being imported, the object may not be here yet.
         let is_plain = bucket.settings.version_mode() == VersionMode::Null && !is_importing(&bucket);
         if !has_level || !is_plain || from == to {
             return Ok(None);
@@ -134,7 +135,7 @@ impl Objects {
             source.check_source(&body.etag, version.modified_ms())?;
             let attributes = body.attributes_now();
             let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= inner.now_unix_ms());
-            // Checked before anything is lent: an object of a customer's key can't be sealed for another name.
+            // Checked before anything is lent: an object with a customer's key can't be sealed for another name.
             if is_expired || inner.sealed_for(&bucket, (&from, &to), &attributes)?.is_none() {
                 return Ok(None);
             }
@@ -193,7 +194,7 @@ impl Loan {
 }
 
 impl Inner {
-    /// The object under a key, and its old names after a rename if that needs no copy.
+    /// The object under a key, and the old names that it would have after a rename, if the rename needs no copy.
     async fn stored_version(
         &self,
         bucket: &BucketRow,
@@ -213,7 +214,8 @@ impl Inner {
         to: ObjectKey,
         condition: Condition,
     ) -> Result<Option<RenameOutcome>, ObjectError> {
-        // While it is lent, its tags and locks do not change: this is what the new name gets.
+        // While the object is lent, its tags and locks do not change. So the new name gets the version that is read
+        // here.
         let found = self.stored_version(bucket, &loan.key).await?.filter(|(found, _)| found.stamp == loan.version);
         let found = found.and_then(|(version, old_names)| Some((version.body()?.clone(), old_names?)));
         let etag = found.as_ref().map(|(body, _)| body.etag.clone()).unwrap_or_default();

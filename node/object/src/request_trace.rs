@@ -2,8 +2,8 @@
 //! another datacenter (session-waits-for-token).
 //!
 //! A gateway creates a `RequestTrace` for each request and carries out its operations with `Objects::traced`. Reads and
-//! proposals note there the stamps that they encounter. A listing also reveals what is absent, so it notes everything
-//! that its partitions have applied.
+//! proposals note in the trace the stamps that they encounter. A listing also reveals what is absent, so it notes
+//! everything that its partitions have applied.
 //!
 //! Invariants: everything that a response reveals, including tombstones and the catalog, is at or below what is noted;
 //! noting never fails a request.
@@ -21,11 +21,11 @@ use crate::ack::Written;
 use crate::loss_budget::BudgetOf;
 use crate::{Ack, ObjectError, Objects, RemoteError, WrittenPlaces};
 
-/// The header of a request that waits for what a token names.
+/// The header of a request that waits for the writes that a token names.
 pub const AFTER_HEADER: &str = "x-meridian-after";
 
-/// What one request reads and writes. Clones share the record. The default records nothing: it is for work that belongs
-/// to no request.
+/// A record of the reads and writes of one request. Clones share the record. The default records nothing: it is for
+/// work that belongs to no request.
 #[derive(Debug, Clone, Default)]
 pub struct RequestTrace(Option<Arc<Trace>>);
 
@@ -50,7 +50,7 @@ impl RequestTrace {
         Self::below(ack, Parent::default())
     }
 
-    /// The same for a sampled request, whose spans begin below `parent`.
+    /// Like `new`, for a sampled request, whose spans begin below `parent`.
     pub fn below(ack: Ack, parent: Parent) -> Self {
         Self(Some(Arc::new(Trace { ack, parent, record: Mutex::default() })))
     }
@@ -98,7 +98,7 @@ impl RequestTrace {
         }
     }
 
-    /// Notes an entry of a partition's log, which `own` has written if the stamp is its own.
+    /// Notes an entry of a partition's log, and also its position if the stamp belongs to datacenter `own`.
     pub(crate) fn note_entry(&self, partition: PartitionId, stamp: Stamp, own: DatacenterId) {
         self.record(|record| {
             record.seen.note(stamp);
@@ -166,7 +166,7 @@ impl RequestTrace {
 }
 
 impl Objects {
-    /// Waits until this datacenter has everything that a client has seen elsewhere, by its token's text.
+    /// Waits until this datacenter has everything that a client has seen elsewhere. `text` is the client's token.
     ///
     /// # Errors
     /// `InvalidArgument` when it is not a token of this cluster; `SessionBehind` when the data is not here within the
@@ -181,7 +181,7 @@ impl Objects {
                 ObjectError::SessionBehind { origin: self.inner.datacenter_named(&datacenter), reason }
             }
         })?;
-        // So a client that keeps only its last token loses nothing.
+        // Merge the request's token, so that a client that keeps only its last token loses nothing.
         self.inner.trace.record(|record| record.seen.merge(&wanted));
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Requests that need what only newer releases understand, in every datacenter.
+//! Checks for requests that need a feature of a newer release in every datacenter.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use meridian_types::FeatureLevel;
 use crate::ObjectError;
 use crate::objects::Inner;
 
-/// A node that has just started learns the feature levels of the other datacenters within a moment: a request waits so
-/// long for them.
+/// A node that has just started learns the feature levels of the other datacenters within a moment. A request waits at
+/// most this long for them.
 const LEVEL_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEVEL_PAUSE: Duration = Duration::from_millis(50);
 

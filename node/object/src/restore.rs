@@ -1,6 +1,6 @@
 //! Restores a write that lost a conflict: its bytes are copied into a new write of its key (docs/adr/0224).
 //!
-//! Invariants: the new write is encrypted at least as the lost one was; a failure changes nothing.
+//! Invariants: the new write is encrypted at least as strongly as the lost write; a failure changes nothing.
 
 use meridian_index::{Attributes, Condition, EncryptionMethod, queries};
 use meridian_types::{BucketName, ObjectKey, Stamp};

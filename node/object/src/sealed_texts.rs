@@ -1,5 +1,5 @@
-//! What is sealed under a version of the cluster key: secret keys of users, and data keys of objects. A version can be
-//! retired when there is nothing left.
+//! Finds the keys that are sealed under a version of the cluster key: secret keys of users, and data keys of objects. A
+//! version can be retired when nothing is sealed under it any more.
 //!
 //! Secret keys are sealed again under the version in use. Data keys are not: copying an object onto itself gives it a
 //! new one.
@@ -18,7 +18,7 @@ use crate::user::{random, unsealed_text};
 use crate::{ObjectError, Objects};
 
 impl Objects {
-    /// Seals users' secret keys that are sealed under this version again under the one in use.
+    /// Reseals users' secret keys that are sealed under this version, with the version in use.
     ///
     /// # Errors
     /// `Unavailable`, `Busy`; `Storage` for a secret that was not sealed by this cluster. May be repeated.
@@ -33,7 +33,7 @@ impl Objects {
                 let sealed = keys.seal(Purpose::SecretKey, &access_key, &plain, random::<NONCE_LENGTH>());
                 let to = Secret(BASE64.encode(sealed));
                 match self.change_user(&user.name, UserChange::ResealAccessKey { access_key, from, to }).await {
-                    // It was changed or deleted meanwhile.
+                    // The access key was changed or deleted meanwhile.
                     Ok(()) | Err(ObjectError::UserRefused { refusal: UserRefusal::NoSuchAccessKey, .. }) => {}
                     Err(ObjectError::UserRefused { refusal: UserRefusal::NotFound, .. }) => {}
                     Err(error) => return Err(error),

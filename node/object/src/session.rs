@@ -8,9 +8,9 @@
 //! version u8 = 1 | postcard: who, expires_unix_ms, policy, tags
 //! ```
 //!
-//! Invariants: a token opens only with the access key that it was created for; rights are looked up at each request, so
-//! that deleting or changing a role or user also affects its sessions. A token names the long-lived key that it derives
-//! from, also across several sessions; each use of the session checks that this key is still active.
+//! Invariants: a token can be unsealed only with the access key that it was created for; rights are looked up at each
+//! request, so that deleting or changing a role or user also affects its sessions. A token names the long-lived key
+//! that it derives from, also across several sessions; each use of the session checks that this key is still active.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ pub struct Session {
     pub token: String,
 }
 
-/// The identity behind a session's request.
+/// The identity that sent a session's request.
 #[derive(Debug, Clone)]
 pub struct SessionHolder {
     pub identity: Arc<Identity>,
@@ -167,7 +167,7 @@ impl Objects {
         Some(SecretKey::new(secret_text(&version.key, access_key)))
     }
 
-    /// The identity behind a session's request, with its current rights.
+    /// The identity that sent a session's request, with its current rights.
     ///
     /// # Errors
     /// `SessionError`.
@@ -273,7 +273,7 @@ mod tests {
         assert_ne!(source, SourceKey::new("AK/2", &SecretKey::new("s")));
     }
 
-    /// This node gets the key within seconds: the client must not take its session for refused.
+    /// This node gets the key within seconds: the client must not conclude that its session is invalid.
     #[test]
     fn a_session_of_an_unknown_cluster_key_is_unavailable() {
         let keys = ClusterKeys::from(ClusterKey::new([1; 32]));

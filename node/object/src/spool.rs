@@ -37,7 +37,7 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Takes a directory for its exclusive use, and empties it.
+    /// Opens a directory for the spool's exclusive use, and empties it.
     ///
     /// # Errors
     /// The directory can't be created or emptied.

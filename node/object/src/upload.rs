@@ -146,8 +146,8 @@ impl Objects {
         check_attributes(&attributes)?;
         let bucket = inner.bucket_for_write(&bucket).await?;
         self.mark_if_expiring(&bucket, &attributes).await?;
-        // Not before the current object's time: another node's clock may be ahead, and a conditional Complete compares
-        // the two.
+        // The upload must not start before the current object's time: another node's clock may be ahead, and a
+        // conditional Complete compares the two.
         let initiated = inner.clock.wall().max(inner.last_change(bucket.id, &key).await?);
         let upload = new_upload_id(inner.config.datacenter, initiated);
         let mut attributes = with_default_lock(&bucket, attributes, initiated.unix_ms())?;

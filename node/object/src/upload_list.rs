@@ -49,8 +49,8 @@ pub struct ListUploadsRequest {
     pub bucket: BucketName,
     pub prefix: String,
     pub delimiter: Option<String>,
-    /// Exclusive, unless `after_upload` is given: then uploads of this key above that one are included. May be a common
-    /// prefix.
+    /// Exclusive, unless `after_upload` is given: then uploads of this key after `after_upload` are included. May be a
+    /// common prefix.
     pub after_key: Option<String>,
     pub after_upload: Option<UploadId>,
     pub limit: usize,

@@ -27,7 +27,7 @@ const YEAR_DAYS: u64 = 365;
 pub struct ListVersionsRequest {
     pub bucket: BucketName,
     pub prefix: String,
-    /// An empty one counts as none.
+    /// An empty delimiter counts as none.
     pub delimiter: Option<String>,
     /// Exclusive, unless `after_version` is given: then the older versions of this key are included.
     pub after_key: Option<String>,
@@ -40,9 +40,9 @@ pub struct ListVersionsRequest {
 pub struct VersionInfo {
     pub key: ObjectKey,
     pub version: VersionId,
-    /// Its place among the versions of its key: the greatest one is the newest.
+    /// The position among the versions of its key. The newest version has the greatest.
     pub place: Stamp,
-    /// It came from another store, and no client has written or deleted it here.
+    /// The version came from another store, and no client has written or deleted it here.
     pub is_imported: bool,
     /// The id that clients see.
     pub shown_version: VersionName,
@@ -122,7 +122,7 @@ impl Objects {
 }
 
 impl Inner {
-    /// A page without what is only in the store that the bucket is imported from.
+    /// A page without the versions that exist only in the store that the bucket is imported from.
     pub(crate) async fn list_versions_here(
         &self,
         bucket: BucketId,
@@ -148,7 +148,7 @@ impl Inner {
         on_blocking_thread(move || merge_views(views, bucket, &query, limit)).await
     }
 
-    /// The place of a version among those of its key.
+    /// The position of a version among the versions of its key.
     pub(crate) async fn place_of(
         &self,
         bucket: BucketId,

@@ -7,7 +7,7 @@ use meridian_index::kv::KvRead;
 use meridian_index::{IndexError, ObjectVersion, VersionId, VersionIdError, queries};
 use meridian_types::{BucketId, ObjectKey};
 
-/// Lengths of ids from other stores. S3 allows 1024 bytes; shorter ones are rather mistakes.
+/// Lengths of ids from other stores. S3 allows 1024 bytes. An id below the minimum is probably a mistake.
 const ORIGINAL_LENGTH_MIN: usize = 20;
 const ORIGINAL_LENGTH_MAX: usize = 1024;
 
@@ -20,7 +20,7 @@ pub enum VersionName {
 }
 
 impl VersionName {
-    /// What clients call a version.
+    /// The name that clients use for a version.
     pub(crate) fn of(row: &ObjectVersion) -> Self {
         let original = row.original.as_ref().and_then(|original| original.version_id.clone());
         original.map_or(Self::Own(row.version), Self::Original)

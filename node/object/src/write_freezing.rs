@@ -2,14 +2,14 @@
 //! moving its home (home-takes-all-writes).
 //!
 //! Every datacenter commits a write freeze in each of its partitions. It reports whether the bucket is empty there, the
-//! positions of its logs, and how far it has applied those of the others. The catalog of the coordinating datacenter is
-//! frozen first and decides: the agreed change commits only while this attempt holds the catalog's write freeze, and
-//! the same entry releases it. If the coordinator fails or can't reach all members, the partitions that hold a write
-//! freeze lift it themselves after they have queried that catalog (`left_write_freezes`).
+//! positions of its logs, and how far it has applied the logs of the other datacenters. The catalog of the coordinating
+//! datacenter is frozen first and decides: the agreed change commits only while this attempt holds the catalog's write
+//! freeze, and the same entry releases that write freeze. If the coordinator fails or can't reach all members, the
+//! partitions that hold a write freeze lift it themselves after they have queried that catalog (`left_write_freezes`).
 //!
 //! Invariants: the catalog's write freeze is raised once, before any other, and lifted before any other; a write freeze
-//! is lifted only when its attempt will never commit, together with the home that the catalog has then, in one entry of
-//! each partition; while the catalog is unreachable it stays.
+//! is lifted only when its attempt will never commit. One entry in each partition lifts it and records the home that
+//! the catalog has at that time. While the catalog is unreachable, the write freeze stays.
 
 use std::time::Duration;
 
@@ -125,7 +125,7 @@ impl Drop for WriteFreezeCoordinator {
 }
 
 impl WriteFreezeCoordinator {
-    /// `None` while another one for the bucket is in progress here.
+    /// `None` while another agreement for the bucket is in progress here.
     pub(crate) fn start(inner: &Inner, bucket: BucketId) -> Option<Self> {
         let attempt =
             WriteFreezeAttempt { datacenter: inner.config.datacenter, attempt: name_of(inner.control.node()) };
@@ -201,7 +201,7 @@ impl WriteFreezeCoordinator {
     }
 
     /// Ends the attempt, whatever its outcome: from here on it can't commit. Lifts its write freezes everywhere and
-    /// gives every partition the bucket's home from the catalog; those of a deleted bucket stay.
+    /// gives every partition the bucket's home from the catalog. The write freezes of a deleted bucket stay.
     ///
     /// # Errors
     /// `Unavailable`: an unreachable member stays frozen until it has queried the outcome itself.

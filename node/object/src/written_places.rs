@@ -1,4 +1,4 @@
-//! Where a request of another datacenter's client has written or read here: partitions, with the stamp in each. The
+//! The partitions that a request forwarded by another datacenter has written or read here, each with a stamp. The
 //! datacenter of the client waits until it has applied these entries before it responds, so that the client reads its
 //! own writes there (read-your-write-anywhere).
 //!
@@ -14,7 +14,7 @@ use std::str::FromStr;
 
 use meridian_types::{PartitionId, Timestamp};
 
-/// The header of a response to another datacenter that has the places.
+/// The header that lists these partitions and stamps in a response to another datacenter.
 pub const WRITTEN_HEADER: &str = "meridian-written";
 
 /// The most partitions that are named.
@@ -29,11 +29,11 @@ const MANY: &str = "many";
 pub enum WrittenPlaces {
     /// The greatest stamp in each partition.
     Named(BTreeMap<PartitionId, Timestamp>),
-    /// In more partitions than are named.
+    /// The entries are in more than `PLACES_MAX` partitions.
     Many,
 }
 
-/// A text is not one of places.
+/// The text is not a valid list of partitions and stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a list of partitions and stamps")]
 pub struct WrittenPlacesError;

@@ -8,7 +8,7 @@ use crate::principals::Visitor;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppliedStatement {
     pub effect: Effect,
-    /// Its place in the document, from 1 on.
+    /// The statement's position in the document, starting at 1.
     pub place: usize,
     /// Its `Sid`, if it has one.
     pub id: Option<String>,

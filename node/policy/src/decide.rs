@@ -30,7 +30,7 @@ pub struct Question<'a> {
 /// The ACL permission that corresponds to an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// No ACL permission: only the bucket's owner may, and callers that policies allow.
+    /// No ACL permission: the action is allowed only to the bucket's owner and to callers that a policy allows.
     Owner,
     /// No ACL permission: as `Owner`, and also the object's owner.
     ObjectOwner,

@@ -102,7 +102,7 @@ impl Principals {
         }
     }
 
-    /// How specifically they name a user; `None` if they do not.
+    /// How specifically these principals name a user; `None` if they do not.
     pub fn closeness(&self, user: &UserCaller, owner: &str) -> Option<Closeness> {
         if self.everyone || self.canonical.contains(&user.id) {
             return Some(Closeness::Session);
@@ -165,7 +165,7 @@ fn is_account(text: &str, user: &UserCaller) -> bool {
 /// A principal that policies can name.
 #[derive(Debug, Clone)]
 pub struct KnownPrincipal {
-    /// Of a role: a session without a name.
+    /// For a role, this is a session without a name.
     pub caller: UserCaller,
     pub arn: String,
 }

@@ -53,7 +53,7 @@ fn used() -> (u64, u64) {
     (ticks, wakes)
 }
 
-/// A host with its server, known to the others.
+/// Starts a host and its server, and registers its address with the other hosts.
 async fn host(node: u32, directory: &Path, memory: &SharedMemory, addresses: &Arc<Addresses>) -> Arc<RaftHost> {
     let datacenter = DatacenterId::new(1).expect("a valid id");
     let local = LocalNode { cluster: ClusterId([1; 16]), datacenter, node: NodeId(node) };

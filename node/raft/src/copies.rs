@@ -1,13 +1,14 @@
-//! Copies of a group's state to members that need entries which have left its log, and the log that is held for them.
+//! Snapshot transfers: copies of a group's state for members that need entries which were trimmed from the log. Also
+//! retains the log for those members.
 //!
 //! A copy is read from one checkpoint, in parts (`snapshot`). The sender keeps the checkpoint and the receiver keeps
-//! what it has, so that a copy continues after a broken link. Entries behind the checkpoint stay in the log until the
-//! member has them; the leader sends the other voters the position up to which they may trim theirs, so that the next
-//! leader has them too.
+//! the parts it has received, so that a copy continues after a broken link. Entries after the checkpoint stay in the
+//! log until the member has them. The leader sends the other voters the position up to which they may trim their logs,
+//! so that the next leader has these entries too.
 //!
-//! Invariants: a group sends one checkpoint and receives one copy at a time; what is not used for `IDLE_MAX` is
+//! Invariants: a group sends one checkpoint and receives one copy at a time; a copy that is not used for `IDLE_MAX` is
 //! dropped, because a checkpoint keeps every overwritten row of all groups on disk; rows of a part count only once its
-//! checksum fits.
+//! checksum is verified.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -26,7 +27,7 @@ const IDLE_MAX: Duration = Duration::from_secs(600);
 /// How long a voter keeps its log after the leader's last request.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 
-/// A group's state as of one moment, by a name that no other one has.
+/// A group's state at one point in time, with a unique id.
 #[derive(Clone)]
 pub(crate) struct Checkpoint {
     pub id: u64,
@@ -39,7 +40,7 @@ pub(crate) struct Checkpoint {
 pub(crate) struct Copies {
     outgoing: Mutex<Option<Outgoing>>,
     incoming: Mutex<Option<Incoming>>,
-    /// The last entry that no member needs, and when the leader said so.
+    /// The last entry that no member needs, and when the leader reported it.
     hold: Mutex<Option<(u64, Instant)>>,
     /// A copy has begun, or the leader has requested the log.
     pub changed: Notify,
@@ -47,7 +48,7 @@ pub(crate) struct Copies {
 
 struct Outgoing {
     checkpoint: Checkpoint,
-    /// Who receives it, with the last key that each has.
+    /// The members that receive the checkpoint, each with the last key that it has received.
     members: BTreeMap<u64, Bytes>,
     used: Instant,
 }
@@ -62,7 +63,7 @@ struct Incoming {
 
 /// The result of receiving a part.
 pub(crate) enum Taken {
-    /// The next part begins behind this key.
+    /// The next part begins after this key.
     After(Bytes),
     Whole(Installation),
 }
@@ -73,7 +74,7 @@ impl Copies {
         self.outgoing.lock().as_ref().map(|outgoing| outgoing.checkpoint.clone())
     }
 
-    /// A member is sent `checkpoint`, and has it up to the key `after`.
+    /// Records that a member is receiving `checkpoint`, and has received it up to the key `after`.
     pub fn sending(&self, checkpoint: &Checkpoint, member: u64, after: &Bytes) {
         let mut outgoing = self.outgoing.lock();
         match &mut *outgoing {
@@ -89,12 +90,12 @@ impl Copies {
         }
     }
 
-    /// The last key that a member has of the copy that it receives.
+    /// The last key that a member has received of its copy.
     pub fn last_key(&self, member: u64) -> Option<Bytes> {
         self.outgoing.lock().as_ref()?.members.get(&member).cloned()
     }
 
-    /// A member has the whole state.
+    /// Records that a member has received the whole state.
     pub fn sent(&self, member: u64) {
         let mut outgoing = self.outgoing.lock();
         if let Some(known) = &mut *outgoing {
@@ -105,11 +106,11 @@ impl Copies {
         }
     }
 
-    /// Takes a part of a copy. One that does not begin where the last one ended is refused with the right place.
-    /// Blocks.
+    /// Accepts a part of a copy. A part that does not begin where the previous one ended is refused, and the result
+    /// names the correct position. Blocks.
     ///
     /// # Errors
-    /// `Checksum` and `CutShort` for a part that was damaged on its way, `Store` when the store fails.
+    /// `Checksum` and `CutShort` for a part that was damaged in transit, `Store` when the store fails.
     pub fn take(&self, store: &Store, group: GroupId, part: &StatePart) -> Result<Taken, SnapshotError> {
         if checksum(&part.rows) != part.crc32c {
             return Err(SnapshotError::Checksum);
@@ -139,20 +140,20 @@ impl Copies {
         Ok(Taken::After(after))
     }
 
-    /// The leader needs this voter's log behind `index`.
+    /// Records that the leader needs this voter's log entries after `index`.
     pub fn hold(&self, index: u64) {
         *self.hold.lock() = Some((index, Instant::now()));
         self.changed.notify_one();
     }
 
-    /// The last entry that no member needs any more; `None` if none is known to need any.
+    /// The last entry that no member needs any more; `None` if no member is known to need entries.
     pub fn needed_behind(&self) -> Option<u64> {
         let held = self.hold.lock().map(|(index, _)| index);
         let sent = self.checkpoint().map(|checkpoint| checkpoint.meta.last_log_id.map_or(0, |last| last.index));
         held.into_iter().chain(sent).min()
     }
 
-    /// Drops what has not been used for long; returns whether anything is left.
+    /// Drops copies and log holds that have been idle too long. Returns whether any are left.
     pub fn drop_idle(&self) -> bool {
         let keep = |used: &Instant, age_max: Duration| used.elapsed() < age_max;
         let (mut outgoing, mut incoming, mut hold) = (self.outgoing.lock(), self.incoming.lock(), self.hold.lock());

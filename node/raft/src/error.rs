@@ -1,4 +1,4 @@
-//! What can go wrong, as callers need it: whether a proposal may still take effect, and who leads instead.
+//! The errors of this crate. They show a caller whether a proposal may still take effect, and which node is the leader.
 
 use meridian_store::{GroupId, StoreError};
 use meridian_types::NodeId;

@@ -60,8 +60,8 @@ impl Group {
     pub fn propose(&self, command: Bytes) -> ProposalReceiver {
         let (reply, receiver) = Reply::channel();
         let send = self.inner.raft.client_write_ff(Command(command), Some(reply));
-        // The queue takes it at once or is full: the future never waits for anything else. Without `unconstrained` a
-        // task that has used up its budget would see a full queue.
+        // The queue accepts the proposal at once or is full, so the future never waits. Without `unconstrained`, a task
+        // that has used up its budget would see a full queue.
         let state = match tokio::task::coop::unconstrained(send).now_or_never() {
             Some(Ok(())) => State::Waiting(receiver),
             Some(Err(_)) => State::Refused(ProposeError::Stopped),
@@ -92,8 +92,8 @@ impl Group {
         confirm(&self.inner.raft).await
     }
 
-    /// Why nothing is made durable on this node any more (failed-sync-is-final), if so: it accepts no proposal, and
-    /// its state must not be read.
+    /// Why nothing is made durable on this node any more (failed-sync-is-final), if so: the node then accepts no
+    /// proposal, and its state must not be read.
     pub fn disk_failure(&self) -> Option<String> {
         self.inner.store.check().err().map(|error| error.to_string())
     }
@@ -108,9 +108,9 @@ impl Group {
         self.inner.store.view(self.inner.id)
     }
 
-    /// Has the group changed to these members whenever this node leads it: new nodes follow first, and vote once they
-    /// have caught up. Returns at once; the same members again change nothing. All replicas are to be given the same,
-    /// so that the next leader continues a change.
+    /// Sets the target members. Whenever this node is the leader, it changes the group to these members: new nodes join
+    /// as learners, and vote once they have caught up. Returns at once. Repeating the call with the same members has no
+    /// effect. Every replica must be given the same members, so that the next leader continues a change.
     pub fn change_members(&self, members: GroupMembers) {
         self.inner.members.set(members);
     }
@@ -121,7 +121,7 @@ impl Group {
         member_changes::progress(*id, raft, members, copies, store)
     }
 
-    /// Whether no other node has anything of the group, as long as this one leads it.
+    /// Whether no other node has any data of the group, as long as this one leads it.
     pub(crate) fn is_alone(&self) -> bool {
         self.inner.members.is_alone()
     }
@@ -131,7 +131,7 @@ impl Group {
         self.inner.store.compact(self.inner.id, start, end);
     }
 
-    /// Who leads. The value is there at once; after the group has stopped there is no leader.
+    /// Watches the leadership. A value is available at once. After the group has stopped there is no leader.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
@@ -172,8 +172,8 @@ enum State {
     Refused(ProposeError),
 }
 
-/// The outcome of a proposal: the machine's response once it is committed and applied here. Dropping it does not take
-/// the proposal back.
+/// The outcome of a proposal: the machine's response once it is committed and applied here. Dropping it does not cancel
+/// the proposal.
 pub struct ProposalReceiver {
     state: State,
 }
@@ -191,8 +191,8 @@ impl Future for ProposalReceiver {
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(ProposeError::NotLeader { leader: leader(&forward) })
             }
-            // Discarded for another leader's log: it may still commit through that one. No reply at all: the group
-            // stopped before it handled the proposal.
+            // The entry was discarded for another leader's log, and may still commit through that leader. Or there is
+            // no reply at all, because the group stopped before it handled the proposal.
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
         })
     }

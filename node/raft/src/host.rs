@@ -60,7 +60,8 @@ pub trait PeerChannels: Send + Sync + 'static {
 pub struct HostConfig {
     /// This node; its id is its raft id in every group.
     pub local: LocalNode,
-    /// Who may call, by certificate; without them every caller is accepted, as in tests within one process.
+    /// The nodes that may call, identified by certificate. With `None` every caller is accepted, as in tests within one
+    /// process.
     pub members: Option<Members>,
     /// Whether this node founds its datacenter with others: only then `start_group` bootstraps.
     pub founds_groups: bool,
@@ -69,11 +70,11 @@ pub struct HostConfig {
     /// A follower that receives nothing for a random time between these two starts an election, ms.
     pub election_ms_min: u64,
     pub election_ms_max: u64,
-    /// The log is trimmed when so many entries have been appended since the last time.
+    /// The log is trimmed when this many entries have been appended since the last time.
     pub log_entries_max: u64,
-    /// Applied entries that then stay for followers that lag a little.
+    /// The number of applied entries that a trim keeps for slightly lagging followers.
     pub log_entries_kept: u64,
-    /// The log is trimmed early when so many bytes have been appended since the last time.
+    /// The log is trimmed early when this many bytes have been appended since the last time.
     pub log_bytes_max: u64,
 }
 
@@ -98,14 +99,14 @@ impl HostConfig {
             heartbeat_interval: self.heartbeat_ms,
             election_timeout_min: self.election_ms_min,
             election_timeout_max: self.election_ms_max,
-            // `trim` does both: it keeps what a member needs.
+            // `trim` takes snapshots and purges the log, and keeps the entries that a member needs.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: ENTRIES_IN_MESSAGE_MAX,
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
             enable_pre_vote: Some(true),
-            // What was applied is not synced, so that a leader that comes back may have forgotten how far it was:
-            // it wins a new term first, and applies an entry of that term before it serves (stamps-only-rise).
+            // The applied state is not synced, so a restarted leader may have lost its applied position. It must first
+            // win a new term and apply an entry of that term before it serves (stamps-only-rise).
             enable_leader_restore: Some(false),
             // rollback-detected: a log that went back in time is an error.
             allow_log_reversion: Some(false),
@@ -141,7 +142,7 @@ struct Groups {
 struct Running {
     raft: Raft,
     members: Arc<MemberPlan>,
-    /// This node had left the group, which was committed up to here.
+    /// The group's commit index at the time this node left the group, if it has left before.
     left: Option<u64>,
     leadership: watch::Receiver<Leadership>,
     tasks: Vec<AbortHandle>,
@@ -171,7 +172,8 @@ enum Origin {
     Joined,
 }
 
-/// A group's place in the map while it is being started or deleted, given back at the end unless it runs.
+/// A group's entry in the map while the group is being started or deleted. It is released at the end unless the group
+/// is running.
 struct Reservation<'h> {
     host: &'h RaftHost,
     group: GroupId,
@@ -231,15 +233,15 @@ impl RaftHost {
         self.handlers.lock().get(&group)?.upgrade()
     }
 
-    /// Starts a group: bootstraps an empty one with `members`, else restarts it with what it has. All members must be
-    /// given the same. Learners join as soon as the leader has let them in. Returns before any node leads.
+    /// Starts a group: bootstraps an empty one with `members`, else restarts it from its stored state. Every member
+    /// must be given the same `members`. Learners join as soon as the leader has added them. Returns before any node
+    /// leads.
     ///
-    /// A replica that is restarted changes no members before `Group::change_members`. Where this node founds no groups
-    /// it is
-    /// `join_group`.
+    /// A replica that is restarted changes no members before `Group::change_members`. If this node founds no groups,
+    /// the call is equivalent to `join_group`.
     ///
     /// # Errors
-    /// `NotAMember`, `Running`, `Config`, `Stopped`; `Store` and `Start` when what is stored does not read back.
+    /// `NotAMember`, `Running`, `Config`, `Stopped`; `Store` and `Start` when the stored state cannot be read.
     pub async fn start_group(
         self: &Arc<Self>,
         group: GroupId,
@@ -257,9 +259,9 @@ impl RaftHost {
         self.start(group, machine, members, Origin::Founded).await
     }
 
-    /// Starts the replica of a group that other nodes have founded: what it has of it, or an empty one that waits until
-    /// the leader adds this node. It never bootstraps. `members` may leave out this node: then the replica takes part
-    /// until the group has changed.
+    /// Starts the replica of a group that other nodes have founded. The replica uses its stored state, or starts empty
+    /// and waits until the leader adds this node. It never bootstraps. `members` may leave out this node: then the
+    /// replica takes part until the group has changed.
     ///
     /// # Errors
     /// As `start_group`.
@@ -284,7 +286,7 @@ impl RaftHost {
         drop(reservation);
         let leftover = {
             let mut groups = self.groups.lock();
-            // Shut down meanwhile, perhaps before the group was in the map.
+            // The host was shut down meanwhile, perhaps before the group was in the map.
             if groups.stopped || started.is_err() { groups.running.remove(&group).flatten() } else { None }
         };
         if let Some(running) = leftover {
@@ -389,9 +391,10 @@ impl RaftHost {
         Duration::from_millis(self.config.heartbeat_ms)
     }
 
-    /// Gives every group that this node leads to another voter that keeps up, its home first, and returns once all are
-    /// led elsewhere or have no other voter, at the latest after `HAND_OVER_MAX`: to be called before a node stops,
-    /// while it still serves. Groups of one stay.
+    /// Transfers the leadership of every group that this node leads to another voter that keeps up, preferably to the
+    /// group's home. Returns once every group has another leader or has no other voter, at the latest after
+    /// `HAND_OVER_MAX`. Call it before a node stops, while it still serves. Groups with a single member keep their
+    /// leader.
     pub async fn hand_over(&self) {
         let led: Vec<_> = {
             let groups = self.groups.lock();
@@ -414,8 +417,8 @@ impl RaftHost {
         futures::future::join_all(transferred).await;
     }
 
-    /// Whether this node accepts the leadership of a group from another voter. One that can't stamp writes
-    /// declines, and must call `hand_over`; it still starts elections where no other voter does, because reads need a
+    /// Sets whether this node accepts the leadership of a group from another voter. A node that can't stamp writes
+    /// declines, and must call `hand_over`. It still starts elections where no other voter does, because reads need a
     /// leader.
     pub fn set_takes_leads(&self, takes: bool) {
         self.declines_leads.store(!takes, Ordering::Relaxed);
@@ -425,8 +428,8 @@ impl RaftHost {
         !self.declines_leads.load(Ordering::Relaxed)
     }
 
-    /// Stops all groups, for good. Proposals without a reply end as `Unknown`. When it returns, only the
-    /// host itself and `Group`s and views that are still alive hold the store.
+    /// Stops all groups, permanently. Proposals without a reply end as `Unknown`. When it returns, only the host itself
+    /// and `Group`s and views that are still alive hold the store.
     pub async fn shutdown(&self) {
         self.views.clear();
         let running = {
@@ -480,8 +483,8 @@ async fn bootstrap(raft: &Raft, members: &BTreeSet<NodeId>) -> Result<(), String
     }
 }
 
-/// The first of the voters bootstraps at once and is elected at once; the others step in only when it stays
-/// silent, so that the first election has one candidate.
+/// The first of the voters bootstraps at once and is elected at once. The other voters bootstrap only if the first one
+/// stays silent, so that the first election has one candidate.
 async fn bootstrap_late(group: GroupId, raft: Raft, members: BTreeSet<NodeId>, wait: Duration) {
     tokio::time::sleep(wait).await;
     if let Err(reason) = bootstrap(&raft, &members).await {

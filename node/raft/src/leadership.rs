@@ -1,7 +1,7 @@
-//! Who leads a group, as a value to watch.
+//! The leadership of a group, as a value to watch.
 //!
 //! Invariants: `serving` is true only while this node leads and an entry of its own term is applied (stamps-only-rise);
-//! when the group stops here it says so: no leader, not serving.
+//! when the group stops here the value reports no leader and not serving.
 
 use meridian_types::NodeId;
 use openraft::ServerState;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::types::{Raft, TypeConfig};
 
-/// What a node knows about who leads a group.
+/// What a node knows about the leadership of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
     pub leader: Option<NodeId>,
@@ -34,8 +34,8 @@ impl Leadership {
 
 /// Follows a group until it stops. Wakes only when something changed.
 ///
-/// It also stops the ticks of a group whose one member is this node: no other node can lead it or follow,
-/// so that it needs no timer at all, and an idle process of many such groups does not wake.
+/// It also stops the ticks of a group whose only member is this node. No other node can lead or follow, so the group
+/// needs no timer, and an idle process with many such groups does not wake.
 pub(crate) async fn follow(raft: Raft, mut applied_term: watch::Receiver<u64>, publish: watch::Sender<Leadership>) {
     let mut metrics = raft.server_metrics();
     loop {

@@ -5,13 +5,12 @@
 //!   share one sync (`Store::sync`).
 //! - The vote is durable when `save_vote` returns.
 //! - The log has no hole: entries leave it in one batch with the purged mark, or from its end.
-//! - What is read back at once, to be applied, comes from memory (`recent`): it is changed right after the write that
-//!   it
-//!   mirrors, by the one writer of the log.
-//! - The committed position is written with the next append: it need not be exact, because a start continues from
-//!   what is applied, and a separate write would delay every proposal.
+//! - Entries that are read back immediately to be applied come from memory (`recent`). The log's only writer updates
+//!   this cache right after each write.
+//! - The committed position is written with the next append: it need not be exact, because a start continues from the
+//!   applied position, and a separate write would delay every proposal.
 //! - Rows are removed one by one, so that no range tombstone lies before the log; only a jump (a follower that got a
-//!   snapshot) takes a range.
+//!   snapshot) uses a range delete.
 
 use std::convert::Infallible;
 use std::fmt::Debug;
@@ -34,10 +33,10 @@ use crate::record::{
 use crate::trim::LogSize;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
-/// More entries than this leave the log by a range tombstone instead of one delete each.
+/// If more entries than this are removed, one range tombstone is used instead of single deletes.
 const SINGLE_DELETES_MAX: u64 = 8192;
 /// Entries are read for a peer until they reach this many bytes; one entry is always read. Heartbeats wait behind them
-/// on a slow link, so that they must not be many.
+/// on a slow link, so the limit must be small.
 const REPLICATION_BYTES_MAX: usize = 512 << 10;
 
 /// The log of one group. Cheap to clone: readers are clones.
@@ -77,7 +76,7 @@ impl LogStore {
         self.row(PURGED_ROW, decode_purged)
     }
 
-    /// The last entry in the log. The search starts behind what is purged, so that it crosses no tombstones.
+    /// The last entry in the log. The search starts after the purged entries, so that it crosses no tombstones.
     fn last(&self, purged: Option<&LogId>) -> io::Result<Option<LogId>> {
         let rows = entry_rows_from(purged.map_or(0, |id| id.index + 1));
         let mut last = None;

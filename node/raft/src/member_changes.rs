@@ -1,10 +1,10 @@
 //! Changes the members of a group while it runs.
 //!
-//! Each replica knows the members that the group should have, and the one that leads brings it there: it adds new nodes
-//! as learners, waits until future voters have the log, changes the voters in one joint change, transfers leadership
-//! if it has no vote itself any more, and removes the nodes that left. Each step is derived from the members that
-//! the group has at that moment, so that the next leader continues after a crash, also in the middle of a joint change.
-//! Proposals continue meanwhile.
+//! Each replica knows the target members, and the leader changes the group to match. It adds new nodes as learners,
+//! waits until future voters have the log, changes the voters in one joint change, transfers leadership if it has no
+//! vote itself any more, and removes the nodes that left. Each step is derived from the members that the group has at
+//! that moment, so that the next leader continues after a crash, also in the middle of a joint change. Proposals
+//! continue meanwhile.
 //!
 //! Invariants: a node gets a vote only when it has all but the last few entries; a replica that was restarted changes
 //! nothing before it is given the members again, because those that it was started with may be old.
@@ -40,7 +40,7 @@ pub struct MemberChange {
     pub leaving: Vec<NodeId>,
 }
 
-/// How much a new replica has.
+/// The replication progress of a new replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JoiningReplica {
     pub node: NodeId,
@@ -53,7 +53,7 @@ pub struct JoiningReplica {
 /// The members that a group should have, shared by the replica's tasks and its users.
 pub(crate) struct MemberPlan {
     wanted: watch::Sender<Wanted>,
-    /// No other node has, or is about to get, anything of the group.
+    /// No other node has, or is about to receive, any data of the group.
     is_alone: AtomicBool,
 }
 
@@ -134,7 +134,7 @@ enum Step {
     /// Ends a joint change that an earlier leader began.
     EndJointChange,
     AddLearners(BTreeSet<u64>),
-    /// Waits for those without a vote first.
+    /// First waits until the new voters have caught up.
     ChangeVoters(BTreeSet<u64>),
     GiveLeadAway,
     Remove(BTreeSet<u64>),
@@ -179,7 +179,7 @@ pub(crate) async fn run(
             Some(Step::EndJointChange) => Some(Step::EndJointChange),
             step => step.filter(|_| is_current),
         };
-        // Before another node gets anything of the group.
+        // Stored before another node receives any data of the group.
         plan.is_alone.store(step.is_none() && present.nodes == BTreeSet::from([own]), Ordering::Release);
         let Some(step) = step else {
             let deposed = async { leadership.wait_for(|leadership| !leadership.serving).await.is_ok() };
@@ -225,11 +225,11 @@ async fn perform(
             return transferred.ok().flatten().map(drop).ok_or_else(|| "no voter takes the lead".to_owned());
         }
     };
-    // Those that lose their vote follow as learners until they are removed: so they learn that they have none.
+    // Nodes that lose their vote stay learners until they are removed, so that they learn of the change.
     raft.change_membership(change, true).await.map(drop).map_err(|error| error.to_string())
 }
 
-/// Returns true once all nodes have the log but for a few entries, and false when another node leads.
+/// Returns true once all nodes have all but a few entries of the log, and false when another node leads.
 async fn caught_up(raft: &Raft, nodes: &BTreeSet<u64>, heartbeat: Duration) -> bool {
     loop {
         let behind = {
@@ -265,7 +265,7 @@ pub(crate) async fn committed_members(raft: &Raft) -> Option<CommittedMembers> {
     let committed = confirm(raft).await.ok()?;
     let members = raft.with_raft_state(move |state| {
         let (known, last) = (state.membership_state.committed(), state.membership_state.effective());
-        // The change may have been committed since the question to the quorum.
+        // The change may have been committed since the quorum check.
         let changed = known.log_id().as_ref().map_or(0, |log_id| log_id.index);
         let members = Members::from(known.membership());
         (known.log_id() == last.log_id()).then_some(CommittedMembers { members, committed: committed.max(changed) })

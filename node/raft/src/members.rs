@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use meridian_topology::{Group, GroupPlan};
 use meridian_types::NodeId;
 
-/// The members that a group should have; every node of the datacenter is given the same.
+/// The members that a group should have; every node of the datacenter is given the same value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMembers {
     voters: BTreeSet<NodeId>,
@@ -19,13 +19,13 @@ impl GroupMembers {
     /// The voters, of which `first` bootstraps the group and leads it when it can, so that leaders can be spread.
     ///
     /// # Panics
-    /// When `first` is no voter.
+    /// When `first` is not a voter.
     pub fn new(voters: BTreeSet<NodeId>, first: NodeId) -> Self {
         assert!(voters.contains(&first), "the first leader is one of the voters");
         Self { voters, learners: BTreeSet::new(), first }
     }
 
-    /// With nodes that follow without a vote; those that vote are left out.
+    /// Adds learners. Nodes that are voters are ignored.
     #[must_use]
     pub fn with_learners(mut self, learners: impl IntoIterator<Item = NodeId>) -> Self {
         self.learners.extend(learners);

@@ -40,11 +40,11 @@ const BODY_VERSION: u8 = 1;
 /// A follower may need this long to write entries to its disk; an earlier timeout would only send them again.
 /// Heartbeats keep openraft's own, shorter deadline.
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
-/// The slowest link that a message with entries arrives over in time: 50 KB/s.
+/// The slowest link over which a message with entries still arrives in time: 50 KB/s.
 const LINK_BYTES_PER_MS_MIN: u64 = 50;
-/// Bytes of rows in one part of a copy, from the first part on; the row that reaches it is sent whole. Parts grow while
-/// each takes less than `PART_TIME_MIN`, and shrink when one takes more than `PART_TIME_MAX`, because heartbeats wait
-/// behind them on a slow link.
+/// Bytes of rows in the first part of a copy. The row that crosses the limit is sent whole. Parts grow while each takes
+/// less than `PART_TIME_MIN`, and shrink when one takes more than `PART_TIME_MAX`, because heartbeats wait behind them
+/// on a slow link.
 const PART_SIZE_FIRST: usize = 256 << 10;
 const PART_SIZES: RangeInclusive<usize> = 64 << 10..=4 << 20;
 const PART_TIME_MIN: Duration = Duration::from_millis(200);
@@ -75,7 +75,7 @@ pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, BodyErr
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CommittedMembers {
     pub members: Members,
-    /// The group was committed up to here, with these members.
+    /// The commit index, at which the group had these members.
     pub committed: u64,
 }
 
@@ -89,13 +89,13 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Whether `node` responds within `deadline` that it would take the lead of the group.
+    /// Whether `node` responds within `deadline` that it would accept the leadership of the group.
     pub async fn takes_lead(&self, node: NodeId, deadline: Duration) -> bool {
         self.to(node).takes_lead(deadline).await
     }
 
-    /// Has `node` keep the entries behind `index` for the next leader. A node that does not respond gets the request
-    /// again.
+    /// Requests that `node` keeps the entries after `index` for the next leader. A node that does not respond gets the
+    /// request again.
     pub async fn hold_log(&self, node: NodeId, index: u64, deadline: Duration) {
         let sent = self.to(node).exchange::<u64, ()>(MessageKind::HoldLog, &index, deadline).await;
         if sent.is_err() {
@@ -163,7 +163,8 @@ impl Connection {
         decode_body(&reply.body).map_err(CallError::Body)
     }
 
-    /// Whether the member would take the lead. A member of an older release does not know this request, and accepts.
+    /// Whether the member would accept the leadership. A member of an older release does not know this request, and
+    /// accepts.
     async fn takes_lead(&self, deadline: Duration) -> bool {
         match self.exchange::<(), ()>(MessageKind::TakesLead, &(), deadline).await {
             Ok(()) => true,
@@ -184,7 +185,7 @@ impl Connection {
         }
     }
 
-    /// Sends a checkpoint in parts; goes on where an earlier attempt ended.
+    /// Sends a checkpoint in parts. Resumes where an earlier attempt ended.
     async fn send_snapshot(
         &self,
         vote: &Vote,
@@ -225,7 +226,7 @@ impl Connection {
             after = reply.after;
             let (view, behind) = (checkpoint.view.clone(), after.clone());
             let read = tokio::task::spawn_blocking(move || read_rows(&view, &behind, size_target)).await;
-            // A view that can't be read is damage on this node.
+            // A view that can't be read indicates corruption on this node.
             rows = read.map_err(|error| read_error(io_error(error)))?.map_err(|error| read_error(io_error(error)))?;
         }
     }

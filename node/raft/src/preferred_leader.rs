@@ -1,8 +1,9 @@
-//! Chooses the leader of a group: its first voter, so that leaders are spread over the nodes again after a restart; and
-//! by another voter once this node stops or loses its vote, so that writes need not wait for an election.
+//! Chooses the leader of a group. The first voter is preferred, so that leaders are spread over the nodes again after a
+//! restart. When this node stops or loses its vote, another voter takes over, so that writes need not wait for an
+//! election.
 //!
-//! openraft transfers leadership: it takes no further proposal, informs the voters, and the chosen one starts an
-//! election at once. Should that one die in between, an ordinary election follows. Changing the members is
+//! openraft transfers leadership: it accepts no further proposal, informs the voters, and the chosen one starts an
+//! election at once. If that voter fails in between, an ordinary election follows. Membership changes are in
 //! `member_changes`.
 //!
 //! Invariant: leadership is given only to a voter that has all but a few entries of the log and replied recently.
@@ -21,14 +22,14 @@ use crate::member_changes::Wanted;
 use crate::network::Network;
 use crate::types::{Raft, TypeConfig};
 
-/// The first voter must have kept up for so many checks, one every heartbeat, before it becomes the leader: a node that
-/// just came back is busy.
+/// The first voter must have kept up for this many checks, one every heartbeat, before it becomes the leader: a node
+/// that just came back is busy.
 const LOOKS: u32 = 20;
 /// If the home could not become the leader, or soon lost leadership again, twice as many checks precede the next
-/// attempt, up to this many: each failed attempt costs the group an election. Once it has led for as long as that, the
-/// number starts again.
+/// attempt, up to this many: each failed attempt costs the group an election. Once the home has led for that long, the
+/// number is reset.
 const LOOKS_MAX: u32 = 1000;
-/// How many entries it may be behind; openraft sends them before it transfers the lead.
+/// How many entries the successor may lag; openraft sends them before it transfers the lead.
 pub(crate) const BEHIND_MAX: u64 = 256;
 /// A voter replied recently if it did so within this many heartbeats.
 pub(crate) const HEARTBEATS_FRESH: u32 = 3;
@@ -39,8 +40,8 @@ const HEARTBEATS_HEIR: u32 = 3;
 /// The longest that a node waits for another one to take over leadership.
 pub(crate) const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
-/// Transfers the leadership of a group to the node that should have it, whenever this node leads and that one keeps up
-/// and would accept it. Ends with the group.
+/// Transfers the leadership of a group to the node that should have it, whenever this node leads and the preferred node
+/// keeps up and would accept it. Ends with the group.
 pub(crate) async fn restore_preferred_leader(
     group: GroupId,
     raft: Raft,
@@ -94,7 +95,7 @@ pub(crate) async fn restore_preferred_leader(
 }
 
 /// Transfers the leadership of a group from this node to another voter: to `home` if it keeps up, otherwise to the
-/// voter with the longest log. If a voter does not take it, the next one is tried. A voter that responds and is only
+/// voter with the longest log. If a voter does not accept it, the next one is tried. A voter that responds and is only
 /// behind is given time to catch up. Returns the new leader, or None without one; the caller limits the time.
 pub(crate) async fn hand_over(
     raft: &Raft,
@@ -107,7 +108,7 @@ pub(crate) async fn hand_over(
     loop {
         let (own, leads) = {
             let metrics = metrics.borrow_watched();
-            // A leader that transfers the lead sends no heartbeats: then the check before it counts.
+            // A leader sends no heartbeats during a transfer, so the last check before the transfer is used.
             if requested.is_empty() {
                 heirs = Heirs::of(&metrics, heartbeat);
             }
@@ -151,7 +152,7 @@ pub(crate) fn keeping_up(raft: &Raft, heartbeat: Duration) -> Vec<NodeId> {
 /// The other voters that replied to this leader recently.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Heirs {
-    /// Those that have its log but for a few entries, and up to where.
+    /// The voters that have all but a few entries of the log, each with its log position.
     ready: Vec<(u64, NodeId)>,
     behind: Vec<NodeId>,
 }
@@ -175,8 +176,8 @@ impl Heirs {
         heirs
     }
 
-    /// The home, which would be given the lead later anyway; else the one with most of the log, of equals the one with
-    /// the smaller id. Nodes that were tried already are skipped.
+    /// Chooses the home, which would get the leadership later anyway. Otherwise chooses the voter with the longest log,
+    /// and the smaller id on a tie. Nodes that were tried already are skipped.
     fn choose(&self, home: NodeId, requested: &[NodeId]) -> Option<NodeId> {
         let left = self.ready.iter().filter(|(_, node)| !requested.contains(node));
         left.max_by_key(|(index, node)| (*node == home, *index, std::cmp::Reverse(*node))).map(|(_, node)| *node)

@@ -2,8 +2,8 @@
 //!
 //! It does not cache the whole log: a replica that is far behind is served from the store.
 //!
-//! Invariants: what is held is the end of the log without a hole, entry for entry what the store holds; at most
-//! `ENTRIES_MAX` entries and `BYTES_MAX` of commands, but for one larger entry.
+//! Invariants: the cache holds the end of the log without a hole, and each entry equals the one in the store. It holds
+//! at most `ENTRIES_MAX` entries and `BYTES_MAX` bytes of commands, except for a single larger entry.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::types::Entry;
 
 /// More entries than one group has in flight.
 const ENTRIES_MAX: usize = 256;
-/// Of commands, in bytes: a node has tens of groups.
+/// Limit for the bytes of cached commands. It is small because a node has tens of groups.
 const BYTES_MAX: usize = 512 << 10;
 
 /// The end of one log.
@@ -24,7 +24,7 @@ pub(crate) struct RecentEntries {
 }
 
 impl RecentEntries {
-    /// Takes over what was written to the end of the log.
+    /// Adds entries that were written to the end of the log.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             let follows = self.entries.back().is_none_or(|last| last.log_id.index + 1 == entry.log_id.index);
@@ -39,7 +39,7 @@ impl RecentEntries {
         }
     }
 
-    /// The entries in `[start, end)`, if all that the log has of them is here.
+    /// The entries in `[start, end)`, if the cache has all entries that the log has in this range.
     pub(crate) fn get(&self, start: u64, end: u64) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.log_id.index;
         let behind = first + self.entries.len() as u64;
@@ -50,13 +50,13 @@ impl RecentEntries {
         Some(self.entries.range(range).cloned().collect())
     }
 
-    /// Forgets all: the log was cut, or replaced.
+    /// Clears the cache after the log was truncated or replaced.
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
         self.bytes = 0;
     }
 
-    /// Forgets what is purged: entries below `first`.
+    /// Drops the purged entries, which are those below `first`.
     pub(crate) fn drop_below(&mut self, first: u64) {
         while self.entries.front().is_some_and(|entry| entry.log_id.index < first) {
             self.bytes -= self.entries.pop_front().map_or(0, |entry| size_of(&entry));

@@ -9,7 +9,7 @@
 //! v                 the vote
 //! ```
 //!
-//! The records are types of this crate and not openraft's, so that another release of it reads the same bytes.
+//! The records are types of this crate and not openraft's, so that another openraft release reads the same bytes.
 //!
 //! Invariants: each record is framed with kind, version and checksum; a row that does not decode stops the group.
 
@@ -144,7 +144,7 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, RecordError> {
     decode_record::<VoteRecord>(RecordKind::RaftVote, VOTE_VERSION, bytes).map(Vote::from)
 }
 
-/// How far the group is. The variants are never reordered: postcard writes their position.
+/// The progress of the group. The variants are never reordered: postcard writes their position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum StateRecord {
     Applied { last: Option<LogIdRecord>, membership: AppliedMembership },
@@ -172,7 +172,7 @@ impl From<AppliedMembership> for StoredMembership {
     }
 }
 
-/// Up to where the state has been applied.
+/// The position up to which the state has been applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Applied {
     pub last: Option<LogId>,

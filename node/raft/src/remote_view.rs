@@ -1,7 +1,8 @@
-//! A linearizable state to read: of the replica here, or pinned at the leader when this node has none.
+//! A linearizable state to read: that of the local replica, or one that is pinned at the leader if this node has no
+//! replica.
 //!
 //! Reading is synchronous, as the queries over it are. A read of a remote state blocks the calling thread for a round
-//! trip inside the datacenter; on a thread that drives the runtime it first passes the others to another thread.
+//! trip inside the datacenter. On a runtime worker thread it first moves the other tasks to another thread.
 //!
 //! Invariants: one value never mixes two moments; each round trip has a deadline; a state that was released is an
 //! error, never an empty reply.
@@ -90,7 +91,8 @@ impl RemoteView {
             }
             let Some(last) = reply.rows.last().filter(|_| reply.more) else { return Ok(()) };
             if reverse {
-                // `end` is exclusive, and a sought key is inclusive: its successor is itself and a zero.
+                // `end` is exclusive, and a sought key is inclusive. The successor of a key is the key plus a zero
+                // byte.
                 end = last.key.to_vec();
                 if let Some(key) = target {
                     end = end.min([key.as_slice(), &[0]].concat());

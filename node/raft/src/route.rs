@@ -1,7 +1,7 @@
-//! A group as any node of its datacenter reaches it: as its leader, as another replica, or without one.
+//! Access to a group from any node of its datacenter: the leader, another replica, or a node without a replica.
 //!
-//! What it is for: finding the leader, handing it requests, and reads that see everything acknowledged before them.
-//! What it does not do: retry a request whose outcome is unknown; that is its owner's, under a request id
+//! This module finds the leader, forwards requests to it, and provides reads that see everything acknowledged before
+//! them. It does not retry a request whose outcome is unknown. The owner of the request does that, under a request id
 //! (retry-under-request-id).
 //!
 //! Invariants: every call has a deadline; a request is sent to one node at most; a read index is taken after the read
@@ -53,7 +53,7 @@ struct Inner {
     here: Option<Group>,
     /// Used without a replica here.
     search: Mutex<Search>,
-    /// Reads that have arrived, and up to which one an index has been taken.
+    /// The number of reads that have arrived. `confirmed` records up to which of them a read index was obtained.
     arrived: AtomicU64,
     confirmed: tokio::sync::Mutex<Confirmed>,
 }
@@ -169,7 +169,7 @@ impl Route {
         }
     }
 
-    /// After an owner's refusal that named another leader, or none.
+    /// Called after an owner has refused a request. `named` is the leader that the refusal named, if any.
     pub fn refused_by_leader(&self, named: Option<NodeId>) {
         if self.inner.here.is_none() {
             let called = self.inner.search.lock().next;
@@ -177,7 +177,7 @@ impl Route {
         }
     }
 
-    /// Returns when this node learns that `node` no longer leads; never without a replica here.
+    /// Returns when this node learns that `node` no longer leads. Never returns if this node has no replica.
     async fn deposed(&self, node: NodeId) {
         match &self.inner.here {
             Some(group) => {
@@ -202,10 +202,11 @@ impl Route {
         }
     }
 
-    /// A state with everything that was acknowledged before the call, through elections until `deadline`.
+    /// Returns a state with everything that was acknowledged before the call. Retries across elections until
+    /// `deadline`.
     ///
     /// # Errors
-    /// The last reason, if there was none in time.
+    /// The last error, if no attempt succeeded in time.
     pub async fn read(&self, deadline: Duration) -> Result<ReadView, ReadError> {
         let until = Instant::now() + deadline;
         loop {
@@ -250,10 +251,11 @@ impl Route {
         }
     }
 
-    /// `read` without a request to another node: what a group of this node alone has applied, while it leads. No other
-    /// node can become its leader, so it needs no lease, and a proposal is acknowledged only when its effect is
-    /// visible here. No other node applies its log either, so that no reader elsewhere can have seen what is committed
-    /// and not yet applied. A learner could have: with one, reads take an index.
+    /// `read` without a request to another node. Returns the applied state of a group whose only member is this node,
+    /// while this node leads it. No other node can become the leader, so no lease is needed, and a proposal is
+    /// acknowledged only when its effect is visible here. No other node applies the log either, so no reader elsewhere
+    /// can have seen an entry that is committed and not yet applied here. A reader at a learner could have, so a group
+    /// with a learner uses a read index.
     pub fn read_at_once(&self) -> Option<ReadView> {
         let group = self.inner.here.as_ref()?;
         let is_alone = || group.is_alone() && self.is_serving();

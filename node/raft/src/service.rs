@@ -1,8 +1,8 @@
 //! Receives raft messages from the other members.
 //!
 //! Invariants: a message of another cluster, datacenter or node id is refused before it is decoded (a wiped node comes
-//! back under a new id); the reply for a group that does not run here is NOT_FOUND, so that the sender waits; what
-//! readers and proposers of other nodes request is executed only by the leader, or refused with the name of the leader.
+//! back under a new id); the reply for a group that does not run here is NOT_FOUND, so that the sender waits; read and
+//! proposal requests from other nodes are executed only by the leader, or refused with the name of the leader.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ use crate::snapshot::{SnapshotData, SnapshotError, SnapshotHead};
 use crate::state::applied_in;
 use crate::types::Raft;
 
-/// Bytes of rows in one reply; one row more is sent whole.
+/// Bytes of rows in one reply; the row that crosses the limit is sent whole.
 const ROWS_SIZE_TARGET: usize = 1 << 20;
 
 /// Serves a host's groups to the other nodes.
@@ -50,8 +50,8 @@ impl RaftService {
         self.host.raft(GroupId(group)).ok_or_else(|| Status::not_found(format!("group {group} does not run here")))
     }
 
-    /// A replica that has left the group and follows it again must not elect a node that counts on what was deleted
-    /// here.
+    /// A replica that has left the group and follows it again must not elect a node that relies on entries that were
+    /// deleted here.
     #[allow(clippy::result_large_err)] // tonic's own error type
     fn check_votes(&self, group: u32) -> Result<(), Status> {
         let votes = self.host.may_vote(GroupId(group));
@@ -162,8 +162,8 @@ impl RaftRpc for RaftService {
         let handler = self.host.handler(GroupId(request.group));
         let handler = handler.ok_or_else(|| Status::not_found("the group's owner is not started here"))?;
         let body = handler.handle(request.body).await.map_err(malformed)?;
-        // Of the state, read after the reply: whatever that has done lies at or below it. openraft's metrics come
-        // later.
+        // The index is read from the state after the handler has replied, so it covers all effects of the request.
+        // openraft's metrics are updated later.
         let view = self.host.store().view(GroupId(request.group));
         let index = applied_in(&view).map_err(stopped)?.last.map_or(0, |applied| applied.index);
         Ok(Response::new(ForwardReply { body, index }))

@@ -1,7 +1,7 @@
 //! Sends a group's state to a member that lags too far behind the log.
 //!
 //! The sender reads a view, so the group continues meanwhile. The state is sent in parts of up to 4 MiB, each with its
-//! own deadline and checksum; the next one begins behind the last key that the member has (`copies`). The receiver
+//! own deadline and checksum; the next one begins after the last key that the member has (`copies`). The receiver
 //! writes the rows beside its own state (`Installation`) and switches to them when the last part has arrived.
 //!
 //! ```text
@@ -26,13 +26,13 @@ use crate::types::{LogId, SnapshotMeta, Vote};
 const HEAD_VERSION: u8 = 1;
 const ROW_HEADER_LENGTH: usize = 8;
 
-/// A snapshot here: one to send, or one that came.
+/// A snapshot on this node: either one to send, or one that was received.
 pub(crate) enum SnapshotData {
     Held(Checkpoint),
     Received(Installation),
 }
 
-/// What each part of a copy contains about the whole.
+/// The metadata of the whole copy, which each part carries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     vote: VoteRecord,
@@ -82,7 +82,7 @@ pub(crate) struct Rows {
     pub last: bool,
 }
 
-/// Reads the rows of a view behind the key `after` until they reach `size_target`. Blocks.
+/// Reads the rows of a view after the key `after` until they reach `size_target`. Blocks.
 ///
 /// # Errors
 /// When the view can't be read.
@@ -108,7 +108,7 @@ pub(crate) fn read_rows(view: &GroupView, after: &[u8], size_target: usize) -> R
 /// Adds rows to an installation and returns the last key.
 ///
 /// # Errors
-/// `CutShort` before the row that is not whole is added, `Store` when the store fails.
+/// `CutShort` before an incomplete row is added, `Store` when the store fails.
 pub(crate) fn add_rows(installation: &mut Installation, rows: &Bytes) -> Result<Option<Bytes>, SnapshotError> {
     let mut rows = rows.clone();
     let mut last = None;
@@ -127,7 +127,7 @@ pub(crate) fn add_rows(installation: &mut Installation, rows: &Bytes) -> Result<
     Ok(last)
 }
 
-/// Copies a view's rows into an installation of `store`, with no member between.
+/// Copies a view's rows into an installation of `store`, without a network transfer.
 pub(crate) fn copy(view: &GroupView, store: &Store, group: GroupId) -> io::Result<Installation> {
     let mut installation = store.install(group).map_err(io_error)?;
     let rows = read_rows(view, &[], usize::MAX).map_err(io_error)?;

@@ -1,8 +1,8 @@
 //! A group's state machine for openraft: applies commands through the `Machine` and makes snapshots.
 //!
 //! Invariants:
-//! - One batch holds what the machine wrote and how far it has applied. It is not synced: the log is, and what a crash
-//!   takes is applied again from it.
+//! - One batch holds the machine's writes and the applied position. The batch is not synced. The log is synced, and
+//!   changes lost in a crash are applied again from it.
 //! - A reply is sent after its batch is visible.
 //! - A machine's error stops the group before anything of that batch is written.
 //! - A snapshot is a view of the store as of now, made when it is requested. One is kept only while a member is being
@@ -27,7 +27,7 @@ use crate::record::{APPLIED_ROW, Applied, decode_applied, encode_applied, io_err
 use crate::snapshot::{SnapshotData, copy};
 use crate::types::{AppliedResponse, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// A batch is written when the commands in it reach this many bytes, or this many.
+/// A batch is written when its commands reach the limit in bytes or the limit in number.
 const BATCH_COMMAND_BYTES: usize = 4 << 20;
 const BATCH_ENTRIES_MAX: usize = 1024;
 
@@ -121,14 +121,14 @@ fn held(checkpoint: Checkpoint) -> HeldSnapshot {
     Snapshot { meta: checkpoint.meta.clone(), snapshot: SnapshotData::Held(checkpoint) }
 }
 
-/// The snapshot that a view is.
+/// Wraps a view as a snapshot.
 fn snapshot(view: GroupView) -> io::Result<HeldSnapshot> {
     let applied = applied_in(&view)?;
     let meta = SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership };
     Ok(held(Checkpoint { id: now_unique(), view, meta }))
 }
 
-/// How far the state in a view has been applied: from the same moment as its rows.
+/// The applied position of the state in a view, from the same point in time as its rows.
 pub(crate) fn applied_in(view: &GroupView) -> io::Result<Applied> {
     let row = view.log_row(APPLIED_ROW).map_err(io_error)?;
     Ok(row.map(|row| decode_applied(&row)).transpose().map_err(io_error)?.unwrap_or_default())
@@ -175,7 +175,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             SnapshotData::Held(checkpoint) => copy(&checkpoint.view, &self.store, group)?,
         };
         installation.finish(|batch| batch.put(Column::Log, group, APPLIED_ROW, &row)).map_err(io_error)?;
-        // From here on the leader relies on it, and the log before it is removed.
+        // From here on the leader relies on the snapshot, and the log before the snapshot is removed.
         self.store.synced().await.map_err(io_error)?;
         tracing::info!(%group, last = ?meta.last_log_id, "installed a snapshot");
         self.applied = applied;
@@ -188,7 +188,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if let Some(checkpoint) = self.copies.checkpoint() {
             return Ok(Some(held(checkpoint)));
         }
-        // Before anything has been applied there is none.
+        // Before anything has been applied there is no snapshot.
         if self.applied.last.is_none() { Ok(None) } else { snapshot(self.store.view(self.group)).map(Some) }
     }
 }

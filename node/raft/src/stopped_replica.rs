@@ -1,10 +1,10 @@
-//! The replica of a group on a node that does not run: what it has, and how its group is restarted from it alone.
+//! Inspects the replica of a group on a stopped node, and restarts the group from that replica alone.
 //!
-//! Only for a group that has lost its majority for good (`explicit-restart`). Everything in the log then counts,
+//! Only for a group that has lost its majority permanently (`explicit-restart`). Everything in the log then counts,
 //! whether the lost members had confirmed it or not: an entry may have been acknowledged with this member's vote.
 //!
-//! Invariants: nothing is written before `restart`, and that in one batch of the caller; the group then has this node
-//! as its only member, and an empty log behind a state that members to come are sent as a copy.
+//! Invariants: nothing is written before `restart`, which writes to one batch of the caller. Afterwards this node is
+//! the only member of the group, and the log is empty. Future members receive the state as a copy.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ use crate::record::{
 };
 use crate::types::{Entry, LogId, Membership, StoredMembership, Vote, log_id};
 
-/// Behind all rows of a group in the log column.
+/// A key greater than all rows of a group in the log column.
 const LOG_ROWS_END: &[u8] = &[u8::MAX];
 
 /// See the module.
@@ -70,7 +70,7 @@ impl StoppedReplica {
         Ok(has_state.then_some(Self { group, applied, vote, log }))
     }
 
-    /// Applies what is in the log and not in the state yet to a view of that state.
+    /// Applies the log entries that are not applied yet to a view of the state.
     ///
     /// # Errors
     /// `Start` when the machine fails.
@@ -84,8 +84,8 @@ impl StoppedReplica {
         Ok(())
     }
 
-    /// Makes `node` the only member of the group, with `writes` in its state: those of `apply_log`, and what else the
-    /// restart changes.
+    /// Makes `node` the only member of the group, with `writes` in its state: those of `apply_log`, and any other
+    /// changes of the restart.
     pub fn restart(&self, node: NodeId, writes: &WriteSet, batch: &mut Batch<'_>) {
         let last = self.log.last().map(|entry| entry.log_id).or(self.applied);
         let voted = self.vote.as_ref().map_or(0, |vote| vote.leader_id.term);

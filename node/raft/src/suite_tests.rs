@@ -42,7 +42,7 @@ fn open(path: &Path) -> (LogStore, StateMachine) {
     (log, StateMachine::open(store, GROUP, machine, Progress::new(), copies, hold()).unwrap())
 }
 
-/// Builds empty stores; `reopens` times closed and opened again before they are used.
+/// Builds empty stores. Each is closed and reopened `reopens` times before it is used.
 struct Builder {
     reopens: usize,
 }

@@ -2,10 +2,10 @@
 //!
 //! openraft's own policy is off, because it trims entries that a member still needs. A log is trimmed once enough
 //! entries or bytes have been appended since the last time: entries reach 3 MiB, so that a count alone would let it
-//! grow to gigabytes. openraft trims only what a snapshot covers; ours is a handle and costs nothing.
+//! grow to gigabytes. openraft trims only what a snapshot covers. Our snapshot is only a handle and costs nothing.
 //!
-//! Invariants: entries that a member needs which responds, or which is being sent a copy, stay until they have reached
-//! `HELD_BYTES_MAX`; the leader lets the other voters keep them too. An idle group does not wake.
+//! Invariants: if a member responds or is being sent a copy, the entries that it needs are kept until they reach
+//! `HELD_BYTES_MAX`. The leader has the other voters keep them too. An idle group does not wake.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,11 +21,11 @@ use crate::network::Network;
 use crate::preferred_leader::HEARTBEATS_FRESH;
 use crate::types::Raft;
 
-/// Entries that stay for followers a moment behind, when the log is trimmed by bytes.
+/// Entries that are kept for slightly lagging followers when the log is trimmed by bytes.
 const ENTRIES_KEPT: u64 = 64;
 /// How often a held log is checked, and the request to hold it sent to the other voters.
 const HELD_INTERVAL: Duration = Duration::from_secs(10);
-/// The most that a log is held for a member. One that needs more is sent another copy.
+/// Maximum bytes of log that are held for a member. A member that needs more is sent another copy.
 const HELD_BYTES_MAX: u64 = 4 << 30;
 
 /// When a log is trimmed.
@@ -120,7 +120,7 @@ pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, net
     }
 }
 
-/// Trims all but `kept` entries, and none behind `needed`; returns whether that was all.
+/// Trims all but `kept` entries, and none after `needed`. Returns false if `needed` limited the trim.
 async fn trim(raft: &Raft, kept: u64, needed: Option<u64>) -> Result<bool, String> {
     let mut metrics = raft.data_metrics();
     let Some(target) = metrics.borrow_watched().last_applied else { return Ok(true) };
@@ -136,7 +136,7 @@ async fn trim(raft: &Raft, kept: u64, needed: Option<u64>) -> Result<bool, Strin
 
 /// What a leader knows of the other members.
 struct Followers {
-    /// The last entry that all who respond have.
+    /// The last entry that all responding members have.
     all_have: Option<u64>,
     voters: Vec<NodeId>,
 }

@@ -1,7 +1,8 @@
 //! openraft's types as this crate uses them.
 //!
-//! Standard raft terms (one leader a term) rather than openraft's default, so that a term alone says whose entries
-//! are applied (stamps-only-rise). Members carry no address: `PeerChannels` knows the addresses.
+//! This crate uses standard raft terms (one leader per term) rather than openraft's default, so that a term alone
+//! identifies the leader whose entries are applied (stamps-only-rise). Members carry no address: `PeerChannels` knows
+//! the addresses.
 
 use std::fmt;
 

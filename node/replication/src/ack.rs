@@ -1,8 +1,8 @@
 //! Holds a response until other datacenters have confirmed the write (remote-ack-needs-bytes).
 //!
 //! Invariants: a datacenter counts by its own report of its committed watermarks; calls that arrive while this
-//! datacenter is being closed share the next closing, so that many waiting writes cost few; nothing waits beyond the
-//! limit, except for the grace period of the last request.
+//! datacenter is being closed share the next closing, so that many waiting writes cost few closings; nothing waits
+//! beyond the limit, except for the grace period of the last request.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +26,8 @@ impl Replication {
         self.copies_among(through, None, holders.clone(), needed).await
     }
 
-    /// Waits until `missing`, and at least `needed` datacenters in all, have everything up to `through`. Only those of
-    /// `among` are called, if given.
+    /// Waits until `missing`, and at least `needed` datacenters in all, have everything up to `through`. If `among` is
+    /// given, only those datacenters are called.
     pub(crate) async fn copies_among(
         &self,
         through: Timestamp,
@@ -39,7 +39,8 @@ impl Replication {
         let wait = inner.config.limits.remote_ack_wait;
         let until = Instant::now() + wait;
         let own = (inner.own(), inner.config.datacenter_name.as_str());
-        // Without it the others learn only at the next periodic closing that nothing else precedes the write.
+        // Without this closing, the other datacenters learn only at the next periodic closing that nothing else
+        // precedes the write.
         let closing = async {
             let _ = tokio::time::timeout_at(until, close_through(inner, through)).await;
         };
@@ -79,8 +80,8 @@ async fn counted(
     Ok(())
 }
 
-/// Closes this datacenter through `through`, unless that has been done, so that the others know that they have
-/// everything up to it.
+/// Closes this datacenter through `through`, unless that has been done, so that the others know when they have
+/// everything up to that timestamp.
 async fn close_through(inner: &Inner, through: Timestamp) {
     let mut closed = inner.closed_for_acks.lock().await;
     if *closed >= through {

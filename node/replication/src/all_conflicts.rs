@@ -1,9 +1,9 @@
 //! The concurrent writes that lost, combined from the records of all datacenters: the same list from every region.
 //!
-//! A loser is recorded where it meets its winner, which is not everywhere: a datacenter that receives the two in one
-//! batch, or only the winner, has nothing to record. So every member is queried, and unreachable ones are named.
+//! A loser is recorded only in datacenters where it meets its winner. A datacenter that receives the two in one batch,
+//! or only the winner, has nothing to record. So every member is queried, and unreachable ones are named.
 //!
-//! Invariants: ordered by the loser's stamp, oldest first; of several records of one loser the one with the greatest
+//! Invariants: ordered by the loser's stamp, oldest first; if a loser has several records, the one with the greatest
 //! winner is shown, so that the result does not depend on which datacenter is queried.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,7 @@ impl Merged {
             match self.found.get(&place) {
                 Some((known, _)) if *known >= winner => {}
                 known => {
-                    // Only the records of this datacenter have one.
+                    // Only the records of this datacenter have a restore id.
                     let restore_id = conflict.restore_id.clone().or_else(|| known?.1.restore_id.clone());
                     self.found.insert(place, (winner, Conflict { restore_id, ..conflict }));
                 }
@@ -51,8 +51,8 @@ impl Merged {
         }
     }
 
-    /// Takes the restore ids from those writes of a datacenter that it has not recorded as losers itself. It has
-    /// replaced them before it knew of their conflict, and deletes their bytes.
+    /// Removes the restore ids of a datacenter's writes that it has not recorded as losers itself. That datacenter
+    /// replaced those writes before it knew of the conflict, and deletes their bytes.
     fn check_restore_ids(&mut self, datacenter: DatacenterId, recorded: &[Stamped]) {
         let recorded: BTreeSet<Stamp> = recorded.iter().map(|(loser, ..)| *loser).collect();
         for ((loser, ..), (_, conflict)) in &mut self.found {

@@ -21,7 +21,7 @@ use crate::sources::Source;
 const WAITS_MAX: usize = 64;
 /// Most entries of one batch that get spans.
 const ENTRIES_IN_BATCH_MAX: usize = 16;
-/// The longest wait for bytes, and the pause between looks.
+/// The longest wait for bytes, and the pause between checks.
 const BYTES_WAIT: Duration = Duration::from_secs(60);
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -1,7 +1,8 @@
 //! `replication backlog`: which writes have not arrived in a datacenter, by key, the oldest first.
 //!
-//! The destination's own report says how far it is (status-from-destination). The logs here say what is behind that:
-//! those of all origins, so that any datacenter can be asked. Each node lists the partitions that it leads.
+//! The destination's own report gives its position (status-from-destination). The local logs list the writes after that
+//! position. They include the logs of all origins, so any datacenter can be queried. Each node lists the partitions
+//! that it leads.
 //!
 //! Invariant: a page is complete up to its last write; writes with the same time are never split between pages.
 
@@ -22,7 +23,7 @@ pub const BACKLOG_PAGE_MAX: usize = 1000;
 /// Which writes to list.
 #[derive(Debug, Clone)]
 pub struct BacklogQuery {
-    /// The name of the datacenter that does not have them.
+    /// The name of the datacenter that is missing the writes.
     pub to: String,
     /// `next` of the page before.
     pub after: Option<String>,
@@ -35,11 +36,11 @@ pub struct BacklogQuery {
 pub struct BacklogPage {
     pub to: String,
     pub writes: Vec<MissingWrite>,
-    /// The sum of this page.
+    /// The total bytes of the writes on this page.
     pub bytes: u64,
     /// The place where the next page begins; `None` at the end.
     pub next: Option<String>,
-    /// The destination does not respond: this is what was missing there when it last reported.
+    /// The destination does not respond. The page shows what was missing there when it last reported.
     pub stale: bool,
     /// Nodes whose partitions are left out, with the reasons.
     pub silent: Vec<String>,
@@ -51,7 +52,7 @@ pub struct BacklogPage {
 pub struct MissingWrite {
     /// `None` for a change of the catalog.
     pub bucket: Option<String>,
-    /// In the catalog the name of the bucket, user, group or datacenter.
+    /// For a catalog change, the name of the bucket, user, group or datacenter.
     pub key: String,
     /// Where and when it was written; milliseconds since the Unix epoch, and the raw timestamp.
     pub written_in: String,
@@ -77,7 +78,8 @@ impl Inner {
                 for ArrivedThrough { origin, metadata, data } in &request.arrived {
                     let origin = fields::datacenter("origin", *origin).map_err(|error| error.to_string())?;
                     let above = Timestamp::from_raw((*data).min(*metadata).max(request.after));
-                    // One more than a page: whether there are more, and up to where this part is complete.
+                    // Read one write more than a page. It shows whether there are more, and up to where this part is
+                    // complete.
                     let writes = unarrived(&view, origin, above, limit + 1).map_err(|error| error.to_string())?;
                     if let Some(last) = writes.get(limit) {
                         complete_through = complete_through.min(last.stamp.timestamp);
@@ -89,7 +91,7 @@ impl Inner {
         };
         let read = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?;
         let (found, complete_through) = read?;
-        // What is stamped like the first write that is left out comes with the next page.
+        // Writes with the same timestamp as the first omitted write belong to the next page.
         let listed = found.into_iter().filter(|(write, _)| write.stamp.timestamp < complete_through);
         let writes = listed.map(|(write, metadata)| self.missing(write, metadata)).collect();
         let (writes, is_cut) = page(writes, limit);
@@ -198,7 +200,7 @@ impl Replication {
     }
 }
 
-/// Merges the parts of several nodes. Each part with more behind it is complete up to its last write only.
+/// Merges the parts of several nodes. A part that has further writes is complete up to its last write only.
 fn merge(parts: Vec<(Vec<MissingWrite>, bool)>, limit: usize) -> (Vec<MissingWrite>, bool) {
     let ends = parts.iter().filter(|(_, more)| *more).filter_map(|(writes, _)| writes.last());
     let complete_through = ends.map(|last| last.timestamp).min();

@@ -5,7 +5,7 @@
 //! when they are written, not when their object commits. After a restart a mirror continues at the durable length of
 //! its file.
 //!
-//! While the source does not respond, another member lists its volumes and has the bytes (`relay`).
+//! While the source does not respond, another member lists its volumes and serves the bytes (`relay`).
 //!
 //! Invariants: one fetch per volume; a mirror that can't be created is shown and retried, and delays no other; a source
 //! that has fewer bytes than were here when the request was sent went back in time, and W_data does not advance
@@ -47,17 +47,17 @@ pub(crate) struct RemoteVolume {
     primary: NodeId,
     /// Its committed length is unknown.
     unreported: bool,
-    /// More may have been committed than it reports.
+    /// The source may have committed more than it reports.
     unsettled: bool,
-    /// Another node here had all of it, and this one fetches it again: W_data does not wait for that
+    /// Another node here had the complete mirror, and this node fetches it again. W_data does not wait for that fetch
     /// (`old-mirror-counts`).
     fetched_again: bool,
     dropped: bool,
-    /// What the relay has of it; `None` in a list of the source itself.
+    /// The length of the relay's mirror; `None` in a list of the source itself.
     held: Option<u64>,
 }
 
-/// How long the list of a forgotten datacenter's volumes is not requested again: only mirrors change.
+/// The pause between requests for a forgotten datacenter's volume list, in which only mirrors change.
 const ADOPTED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Follows one source's volumes until the driver stops.
@@ -182,8 +182,8 @@ fn take_map(inner: &Arc<Inner>, source: &Source, tasks: &mut JoinSet<()>, bytes:
 }
 
 /// Processes a report, of the source's node `asked` or of a relay: creates the files of new mirrors, then updates the
-/// watermark. Returns the volumes to fetch, and whether these are all. A mirror that can't be created now is shown and
-/// retried with the next report, and delays no other.
+/// watermark. Returns the volumes to fetch, and whether that list is complete. A mirror that can't be created now is
+/// shown and retried with the next report, and delays no other.
 async fn take_report(
     inner: &Arc<Inner>,
     source: &Source,
@@ -228,8 +228,8 @@ async fn take_report(
         }
         if facts.watermark.begins_mirrors(&report) {
             // This node's figure did not include the mirror (closed-before-watermark). With several nodes it counts
-            // from zero: the former holder's file is deleted when this figure has reached what the datacenter has
-            // committed (`old-mirror-counts`). A single node had all that was committed, and has it still.
+            // from zero, because the former holder's file is deleted when this figure reaches the datacenter's
+            // committed watermark (`old-mirror-counts`). A single node had all committed data, and still has it.
             let mut committed = inner.control.watermarks().into_iter().filter(|_| inner.siblings.is_empty());
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
@@ -240,7 +240,7 @@ async fn take_report(
         facts.watermark.report(&report);
         for volume in volumes.iter().filter(|volume| volume.mirrored_here && !volume.unreported) {
             // Only the primary knows the committed length: another node's information may be older than what is here.
-            // After a power failure not even the primary knows it until its secondaries have responded.
+            // After a power failure not even the primary knows that length until its secondaries have responded.
             let knows = asked == Some(volume.primary) && !volume.unsettled;
             let had = if knows { had.get(&volume.id).copied().unwrap_or(0) } else { 0 };
             take_mirror_state(inner, facts, volume, had);
@@ -259,8 +259,8 @@ async fn take_report(
     Ok((due, failed.is_empty()))
 }
 
-/// Creates the files of mirrors of a forgotten datacenter that were given to this node. They are made like those of the
-/// relay.
+/// Creates the files of mirrors of a forgotten datacenter that were assigned to this node. The relay's mirrors serve as
+/// templates.
 async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[VolumeInfo]) {
     let is_due = |info: &&VolumeInfo| info.unreported && info.held_bytes > 0 && !info.code.is_empty();
     for info in volumes.iter().filter(is_due) {
@@ -276,8 +276,8 @@ async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[Vol
     }
 }
 
-/// Volumes of which the relay knows nothing but its own mirror, and that are mirrored here too: of a forgotten
-/// datacenter, the longest mirror is all that is left.
+/// Volumes of which the relay knows nothing but its own mirror, and that are mirrored here too. For a forgotten
+/// datacenter's volume, the longest mirror is all that is left.
 fn held_only(inner: &Inner, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
     let unreported = volumes.iter().filter(|info| info.unreported && info.held_bytes > 0);
     let known = unreported.filter_map(|info| {
@@ -336,8 +336,8 @@ fn take_mirror_state(inner: &Inner, facts: &mut SourceFacts, volume: &RemoteVolu
     }
     // A volume without a file reports 0, and a new mirror consists of its header.
     if had > volume.committed.max(VOLUME_HEADER_SIZE) {
-        // What was here when the request was sent had been committed at the source: it has lost bytes
-        // (seal-keeps-acknowledged).
+        // The bytes that were here when the request was sent had been committed at the source. So the source has lost
+        // bytes (seal-keeps-acknowledged).
         facts.watermark.park(volume.id, volume.generation, 0..state.committed);
         let has = volume.committed;
         facts.parked.insert(volume.id, format!("the source has {has} bytes and had {had}: it went back in time"));
@@ -379,7 +379,7 @@ fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Re
     })
 }
 
-/// `is_unassigned`: this datacenter has to mirror the volume, and no node does yet.
+/// `is_unassigned`: this datacenter has to mirror the volume, and no node is assigned to it yet.
 fn volume_report(volume: &RemoteVolume, is_unassigned: bool) -> VolumeReport {
     VolumeReport {
         volume: volume.id,

@@ -2,8 +2,8 @@
 //! which boots of it they remember (rollback-detected).
 //!
 //! A booting node with a wrong clock has no monotonic history to compare it with, and a node whose disk was set back
-//! can't detect that by itself. So it queries others, for a limited time. They respond as soon as their port is open,
-//! so that a cluster whose nodes all start at once does not wait for itself.
+//! can't detect that by itself. So it queries other nodes, for a limited time. They respond as soon as their port is
+//! open, so that a cluster whose nodes all start at once does not wait for itself.
 //!
 //! Invariants: the wait is limited, and a datacenter whose peers are all unreachable still serves;
 //! `ClockGuard::check_peers` decides which clocks count, as it does later.
@@ -40,19 +40,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct PeerReports {
     /// The number of nodes and datacenters whose clocks are known.
     pub clocks: usize,
-    /// The other datacenters that have responded, and those of them with a disk that can remember this one.
+    /// The other datacenters that have responded, and those of them whose disk can hold a record of this datacenter.
     pub datacenters: usize,
     pub remembering_datacenters: usize,
     /// The latest boot of this node that a peer remembers, with the incarnation of its datacenter's logs then.
     pub remembered: Option<RememberedBoot>,
     /// The latest incarnation of these logs that a peer remembers, from whatever node.
     pub incarnation: Incarnation,
-    /// Another node of its datacenter remembers one.
+    /// Another node of its datacenter remembers a boot of this node.
     pub is_remembered_here: bool,
     /// The disks of the other nodes of its datacenter that have responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
-    /// The incarnations under which these have founded the datacenter again, and the versions of its cluster map that
-    /// they know; 0 for none.
+    /// The incarnations under which these nodes have founded the datacenter again, and the versions of its cluster map
+    /// that they know; 0 for none.
     pub foundings: BTreeMap<NodeId, Incarnation>,
     pub map_versions: BTreeMap<NodeId, u64>,
     /// The newest cluster map of its datacenter that any node has.
@@ -67,14 +67,13 @@ pub struct PeerReports {
 
 impl PeerReports {
     /// The remembered boot, if it is later than this one: this node's disk went back in time, or was replaced
-    /// (rollback-detected).
-    /// The boot counter is incremented on disk before it is sent to any peer, so no peer can otherwise know a later
-    /// one.
+    /// (rollback-detected). The boot counter is incremented on disk before it is sent to any peer, so no peer can
+    /// otherwise know a later boot.
     pub fn went_back(&self, boot_counter: u64, disk: DiskState) -> Option<RememberedBoot> {
         self.remembered.filter(|remembered| disk == DiskState::Unused || remembered.boot_counter >= boot_counter)
     }
 
-    /// Adds what was remembered in an earlier round of questions: it stays true while those that said it are silent.
+    /// Adds the results of an earlier round of queries. They remain valid while the nodes that sent them are silent.
     pub fn add_earlier(&mut self, earlier: &PeerReports) {
         self.incarnation = self.incarnation.max(earlier.incarnation);
         earlier.remembered.into_iter().for_each(|boot| self.remember(boot));
@@ -99,7 +98,7 @@ impl PeerReports {
                 }
                 version
             }
-            Ok(_) => 0, // an older release sends its own one
+            Ok(_) => 0, // an older release sends its own map
             Err(error) => {
                 tracing::error!(%error, "a cluster map can't be read");
                 0
@@ -134,7 +133,7 @@ impl PeerReports {
 }
 
 /// Queries every other datacenter and every other node of this one, for at most `QUERY_WAIT_MAX`. Compares `clock` with
-/// theirs: when most disagree it issues no stamps until they agree. `disk` is this node's own.
+/// their clocks. If most of them disagree, `clock` issues no stamps until they agree. `disk` is this node's own.
 ///
 /// # Errors
 /// The configuration of a peer is not usable. A peer that does not respond is not an error.
@@ -188,7 +187,7 @@ pub async fn query_peers(
     Ok(reports)
 }
 
-/// How another node takes a request of this one.
+/// Another node's response to a request of this node.
 enum Answer {
     Response(Box<Response>),
     /// It does not know this node's certificate.
@@ -201,11 +200,11 @@ enum Answer {
 
 /// What another node has sent.
 struct Response {
-    /// The first one is of the node that responded first.
+    /// The first reply is from the node that responded first.
     replies: Vec<BootReply>,
     /// Its clock minus ours.
     offset_ms: i64,
-    /// Set if it is of the same datacenter.
+    /// Set if the node is in the same datacenter.
     sibling: Option<NodeId>,
 }
 
@@ -236,7 +235,7 @@ async fn ask(
                     return Ok(Answer::Response(Box::new(Response { replies, offset_ms, sibling })));
                 }
                 Err(status) if is_forgotten(&status) => {
-                    clock.give_up(); // it still serves reads, of what only it has
+                    clock.give_up(); // the node still serves reads of data that only it has
                     return Ok(Answer::Forgotten);
                 }
                 Err(status) if status.code() == Code::Unauthenticated => return Ok(Answer::Removed),

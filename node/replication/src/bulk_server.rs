@@ -18,7 +18,7 @@
 //!
 //! The response to a range names the volume's committed length in `meridian-committed`.
 //!
-//! It reads only what this node stores: a proxied request is never proxied again. 404: not here. 409: another
+//! The port serves only what this node stores: a proxied request is never proxied again. 404: not here. 409: another
 //! generation of the file. 416: beyond the committed length. 503: anything else, with the reason as text.
 
 use std::collections::HashMap;
@@ -54,8 +54,8 @@ use crate::port_body::PortBody;
 
 /// The most connections at the bulk port.
 const CONNECTIONS_MAX: usize = 256 + FORWARDED_MAX;
-/// The most forwarded requests of other datacenters' clients served at once: they take no connection from replicas and
-/// mirrors.
+/// The most forwarded requests of other datacenters' clients served at once. They do not use up the connections for
+/// replicas and mirrors.
 const FORWARDED_MAX: usize = 2048;
 /// The most unsent bytes of a response before more are read.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
@@ -123,7 +123,7 @@ pub async fn serve_bulk(
             };
             let certificates = stream.get_ref().1.peer_certificates();
             let certificate = certificates.and_then(|chain| chain.first()).map(|leaf| leaf.clone().into_owned());
-            // A resumed session skips the check of the handshake: the first request makes up for it.
+            // A resumed session skips the check of the handshake: the check is made on the first request instead.
             let checked = Arc::new(AtomicU64::new(0));
             let stream = members.admit(stream);
             let service = service_fn(move |request: Request<Incoming>| {
@@ -372,7 +372,7 @@ pub fn range_path(volume: VolumeId, generation: FileGeneration, offset: u64, len
 
 const DELETE_COUNTS_PATH: &str = "/v1/delete-counts";
 
-/// The path of the number of deletes of each volume; `known` names the list that the caller has.
+/// The path of the number of deletes of each volume; `known` identifies the list that the caller has.
 pub fn delete_counts_path(known: u64) -> String {
     format!("{DELETE_COUNTS_PATH}?known={known}")
 }

@@ -1,8 +1,8 @@
 //! Names the catalog changes that a datacenter is missing, to explain why, for example, a bucket does not exist there
 //! yet.
 //!
-//! Read from this node's own copy of the logs and the other datacenter's report. Invariant: it names only changes that
-//! this node has itself; the positions give the number of missing changes.
+//! The changes are read from this node's own copy of the logs and the other datacenter's report. Invariant: it names
+//! only changes that this node has itself; the positions give the number of missing changes.
 
 use meridian_index::{IndexError, Mutation, queries};
 use meridian_replicator::LogEntry;
@@ -13,7 +13,7 @@ use meridian_wire::replication::{PartitionSequence, StatusReply};
 /// The most changes that are read and named.
 const NAMED_MAX: usize = 8;
 
-/// The newest changes after what `reply` has of the catalogs' logs, at most `missing` of them.
+/// The newest changes after the positions of `reply` in the catalogs' logs, at most `missing` of them.
 pub(crate) fn missing_changes(
     catalog: &GroupView,
     own: DatacenterId,

@@ -19,7 +19,7 @@ pub(crate) async fn await_seen(inner: &Inner, wanted: &CausalToken) -> Result<()
     // Every read in this datacenter sees what the datacenter acknowledged.
     let others = wanted.iter().filter(|(origin, _)| *origin != inner.own());
     let waits = others.map(|(origin, through)| async move {
-        // What any survivor has of a lost datacenter is here, and the rest never comes.
+        // Everything that any survivor has from a lost datacenter is already here, and the rest will never arrive.
         let is_gone = origin.get() == FALL_BACK_DATACENTER || inner.departures.adopted.contains(origin);
         if is_gone || inner.departures.is_given_up(origin) {
             return Ok(());

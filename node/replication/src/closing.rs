@@ -1,5 +1,5 @@
-//! Closed timestamps of this datacenter: a promise that nothing of it will be stamped at or below T any more
-//! (closed-before-watermark).
+//! Closed timestamps of this datacenter: a promise that nothing in this datacenter will be stamped at or below T any
+//! more (closed-before-watermark).
 //!
 //! Each node closes its own volumes, the control leader closes the registry, and `Meta` the partitions. For "now" all
 //! of them are closed at one stamp above everything that any node has acknowledged.
@@ -21,9 +21,9 @@ use crate::driver::Inner;
 use crate::error::reason_of;
 
 impl Inner {
-    /// Closes everything of this datacenter at "now": from then on no mutation, needle or volume of it is stamped at or
-    /// below the returned timestamp, and everything acknowledged before the call is (stamps-only-rise,
-    /// closed-before-watermark).
+    /// Closes everything of this datacenter at "now". From then on no mutation, needle or volume of it is stamped at or
+    /// below the returned timestamp, and everything acknowledged before the call is stamped at or below it
+    /// (stamps-only-rise, closed-before-watermark).
     pub async fn close_now(&self) -> Result<Timestamp, ReplicationError> {
         let datacenter = self.own();
         let own = self.clock.next_waiting().await?;
@@ -71,7 +71,7 @@ impl Inner {
 /// soon after bytes were written on any node of the datacenter, and seldom while there are no writes.
 pub(crate) async fn close_periodically(inner: Arc<Inner>) {
     let limits = &inner.config.limits;
-    // A volume that is sealed meanwhile changes it too.
+    // A volume that is sealed meanwhile changes this total too.
     let mut bytes = inner.volumes.growing_bytes();
     let mut closed_at = Instant::now();
     loop {

@@ -23,7 +23,7 @@ use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 use crate::sources::Source;
 
-/// Deadline of a piece of a mirror.
+/// Deadline for reading one range of a mirror.
 const READ_MAX: Duration = Duration::from_secs(60);
 /// How long a datacenter may take to report the length of its mirror.
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ impl Replication {
         Arc::new(Known(Arc::downgrade(&self.inner)))
     }
 
-    /// What replicas are copied from where this datacenter has none left.
+    /// The reader that replicas are copied from when this datacenter has no replica left.
     pub fn mirror_reader(&self) -> Arc<dyn MirrorReader> {
         Arc::new(Known(Arc::downgrade(&self.inner)))
     }
@@ -53,7 +53,7 @@ impl CommittedLengths for Known {
         let Some(record) = inner.control.volume(volume) else { return reported.unwrap_or(0) };
         let mirrors = mirroring(inner, &record);
         let lengths = join_all(mirrors.iter().map(|source| mirror_length(inner, source, volume))).await;
-        // One that does not respond protects nothing.
+        // A mirror that does not respond protects nothing.
         lengths.into_iter().filter_map(Result::ok).chain(reported).max().unwrap_or(0)
     }
 
@@ -72,7 +72,7 @@ fn mirroring(inner: &Inner, record: &VolumeRecord) -> Vec<Arc<Source>> {
     sources.filter(|source| record.mirrors.contains(&source.id())).collect()
 }
 
-/// How long the mirror of a volume in another datacenter is.
+/// The length of a volume's mirror in another datacenter.
 async fn mirror_length(inner: &Inner, source: &Source, volume: VolumeId) -> Result<u64, String> {
     let (mut client, caller) = (source.client(), inner.config.local.caller());
     let request = MirrorsRequest { caller, volume: volume.get() };
@@ -101,7 +101,8 @@ impl MirrorReader for Known {
 }
 
 impl Known {
-    /// The first response with any bytes: mirrors are as long as their datacenters have come.
+    /// Returns the first response with any bytes. Mirrors differ in length, depending on the progress of their
+    /// datacenters.
     async fn read(&self, volume: VolumeId, path: &str, size_max: usize) -> Result<Bytes, String> {
         let inner = self.0.upgrade().ok_or("this node is stopping")?;
         let record = inner.control.volume(volume).ok_or("it is not registered")?;

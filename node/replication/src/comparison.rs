@@ -1,4 +1,4 @@
-//! What an operator sees and requests of the comparison of datacenters (`comparison_worker`).
+//! The operator's listing and requests for the comparison of datacenters (`comparison_worker`).
 //!
 //! Each node compares the partitions and mirrors that are on its own disks, so that a replica that differs from the
 //! others of its datacenter is found too.
@@ -39,7 +39,7 @@ pub struct NodeComparison {
     pub node: String,
     /// Everything is compared within this time.
     pub period_seconds: u64,
-    /// Partitions and mirrors that were compared in the present cycle, and of how many.
+    /// Partitions and mirrors that were compared in the current cycle, and their total number.
     pub cycle_done: u64,
     pub cycle_total: u64,
     /// The last complete cycle, in milliseconds since the Unix epoch.
@@ -50,9 +50,9 @@ pub struct NodeComparison {
     pub needles: u64,
     pub found: u64,
     pub repaired: u64,
-    /// What was found, the newest last; at most 1000.
+    /// The differences that were found, the newest last; at most 1000.
     pub differences: Vec<DifferenceListing>,
-    /// Why the comparison does not go on; empty while it does.
+    /// Why the comparison is stalled; empty while it makes progress.
     pub waits_for: String,
     /// The last comparison that was requested.
     pub run: Option<ComparisonRun>,
@@ -134,7 +134,7 @@ pub(crate) struct ComparisonShared {
 }
 
 impl ComparisonState {
-    /// Requests a comparison. One that has not ended counts for both if it is with the same datacenter.
+    /// Requests a comparison. An unfinished comparison with the same datacenter satisfies the new request too.
     pub fn start(&self, with: Option<DatacenterId>, name: Option<String>) {
         let mut shared = self.shared.lock();
         let is_running = shared.listing.run.as_ref().is_some_and(|run| !run.ended);
@@ -172,7 +172,7 @@ impl ComparisonState {
         shared.differences.push_back(difference);
     }
 
-    /// What was compared with a datacenter is equal now: differences of these keys that are still listed are over.
+    /// Removes the listed differences of keys that a later comparison has found to be equal.
     pub fn forget(&self, is_over: impl Fn(&DifferenceListing) -> bool) {
         self.shared.lock().differences.retain(|difference| difference.repaired || !is_over(difference));
     }

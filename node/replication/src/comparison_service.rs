@@ -2,7 +2,7 @@
 //! of this datacenter that collect what was found.
 //!
 //! Invariants: the caller is checked before anything else; reads of the store run where they delay no other task, and
-//! only a few at once; a correction is committed by the leader of its partition, and passed on at most once.
+//! only a few at once; a correction is committed by the leader of its partition, and forwarded at most once.
 
 use async_trait::async_trait;
 use meridian_index::{

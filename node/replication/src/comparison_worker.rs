@@ -1,9 +1,9 @@
-//! Compares the partitions and mirrors on this node with other datacenters, again and again, and repairs what differs.
+//! Compares the partitions and mirrors on this node with other datacenters, repeatedly, and repairs what differs.
 //!
-//! Rows are compared as `meridian_index::Comparison` asks; the live needles of mirrors in `needle_comparison`. The
-//! bytes of volumes are read by `verify_worker`, on each node alone.
+//! Rows are compared as `meridian_index::Comparison` directs. The live needles of mirrors are compared in
+//! `needle_comparison`. The bytes of volumes are read by `verify_worker`, on each node alone.
 //!
-//! Invariants: the worker rests for `REST_FACTOR` times as long as its own reads took, so that clients come first; a
+//! Invariants: the worker sleeps for `REST_FACTOR` times as long as its own reads took, so that clients come first; a
 //! datacenter that does not respond is skipped, and another one takes its place; a row is only corrected through its
 //! partition's raft group.
 
@@ -29,14 +29,14 @@ use crate::error::reason_of;
 use crate::reclaim::RECLAIM_LEVEL;
 use crate::sources::Source;
 
-/// The longest time between two looks at what is due.
+/// The longest time between two checks for due work.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
-/// How much longer than a read the rest behind it is; a requested comparison rests less.
+/// The pause after a read, as a multiple of the read's duration. A requested comparison pauses less.
 const REST_FACTOR: u32 = 4;
 const REST_FACTOR_REQUESTED: u32 = 1;
-/// The share of the period in which a cycle is done. The rest is for stops.
+/// The share of the period in which a cycle is done. The remainder allows for interruptions.
 const CYCLE_PERCENT: u64 = 90;
-/// Keys that were changed while they were compared are compared again so much later, and so often.
+/// Keys that were changed while they were compared are compared again after this delay, at most this many times.
 const REPEAT_AFTER: Duration = Duration::from_secs(3);
 const REPEATS_MAX: usize = 3;
 /// Deadline of one request: the other datacenter may have to read many rows.
@@ -49,13 +49,13 @@ const CYCLE_VERSION: u8 = 1;
 /// Settings of the worker.
 #[derive(Debug, Clone)]
 pub struct CompareConfig {
-    /// The file with its position.
+    /// The file that stores the worker's position.
     pub file: PathBuf,
     /// Everything is compared within this time.
     pub period: Duration,
 }
 
-/// What is compared at once, in the order of a cycle.
+/// A unit of comparison, in the order of a cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Partition(PartitionId),
@@ -71,7 +71,7 @@ struct Cycle {
     last: Option<(u64, u64)>,
 }
 
-/// As in the file: the last subject is the kind and the number.
+/// The cycle as stored in the file. The last subject is stored as its kind and number.
 type StoredCycle = (u64, Option<(u8, u32)>, Option<(u64, u64)>);
 
 impl Cycle {
@@ -97,7 +97,7 @@ impl Cycle {
         Ok(Self { began_ms, after, last })
     }
 
-    /// The next subject, and how many were compared. `subjects` are in their order.
+    /// The next subject, and how many were compared. `subjects` must be sorted.
     fn next(&self, subjects: &[Subject]) -> (Option<Subject>, usize) {
         let done = self.after.map_or(0, |after| subjects.partition_point(|subject| *subject <= after));
         (subjects.get(done).copied(), done)
@@ -150,7 +150,7 @@ impl Worker {
         self.inner().clock.wall().unix_ms()
     }
 
-    /// What is on this node.
+    /// The partitions and mirrors on this node.
     fn subjects(&self) -> Vec<Subject> {
         let inner = self.inner();
         let partitions = inner.meta.partitions().filter(|partition| inner.meta.is_here(*partition));
@@ -271,8 +271,8 @@ impl Worker {
         }
     }
 
-    /// The datacenters to compare with, in the order in which they are tried. Each cycle begins with another one, the
-    /// same for all nodes.
+    /// The datacenters to compare with, in the order in which they are tried. Each cycle begins with a different
+    /// datacenter, which is the same for all nodes.
     fn partners(&self, with: Option<DatacenterId>) -> Vec<Arc<Source>> {
         let inner = self.inner();
         let mut sources = inner.sources.all();
@@ -447,7 +447,7 @@ mod tests {
         assert_eq!(cycle.wait_ms(2, 4, 1000, period_ms), 45_000);
         assert_eq!(cycle.wait_ms(4, 4, 1000, period_ms), 90_000);
         assert_eq!(cycle.wait_ms(0, 0, 1000, period_ms), 90_000, "a node without any data rests");
-        // A mirror that came or went does not repeat the others.
+        // Adding or removing a mirror does not cause the others to be compared again.
         cycle.after = Some(mirror(769));
         assert_eq!(cycle.next(&subjects[3..]), (Some(mirror(770)), 0));
     }

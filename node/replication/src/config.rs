@@ -56,7 +56,7 @@ impl ReplicationConfig {
 pub struct ReplicationLimits {
     /// How long a source holds a pull open when it has nothing new.
     pub long_poll: Duration,
-    /// The time added to it before the call counts as lost.
+    /// The time added to `long_poll` before the call counts as lost.
     pub call_grace: Duration,
     /// Deadline of a call that needs no waiting.
     pub call_deadline: Duration,

@@ -166,7 +166,7 @@ impl Replication {
         }
     }
 
-    /// Each row comes with whether its loser is kept.
+    /// Each row has a flag that says whether its loser is kept.
     fn shown(&self, rows: Vec<(ConflictRow, bool)>, catalog: &ReadView) -> Result<Vec<Conflict>, ReplicationError> {
         let written = |stamp: Stamp| self.written_at(stamp);
         rows.into_iter()
@@ -213,7 +213,7 @@ impl Replication {
     }
 }
 
-/// The greatest id: with it a stamp is the last one of its timestamp.
+/// The greatest datacenter id. A stamp with this id sorts last among those with the same timestamp.
 fn greatest_datacenter() -> DatacenterId {
     DatacenterId::new(DatacenterId::MAX).expect("it is in range")
 }

@@ -1,7 +1,7 @@
 //! What the other datacenters have of this one's writes, for buckets with a loss budget (`loss-within-budget`).
 //!
-//! Invariants: a report is only outdated, never wrong, because W_data grows: an old one makes writes wait, and loses
-//! none; the events of at most `BUCKETS_MAX` buckets are counted.
+//! Invariants: a report can be outdated but never wrong, because W_data only grows, so an old report delays writes but
+//! loses none; the events of at most `BUCKETS_MAX` buckets are counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,12 +29,12 @@ pub(crate) struct KnownCopies(Mutex<BTreeMap<DatacenterId, Reported>>);
 struct Reported {
     durable_through: Timestamp,
     reported_at: Timestamp,
-    /// A write has waited for it in vain, and nothing has arrived there since.
+    /// A write has timed out waiting for this datacenter, and nothing has arrived there since.
     is_stalled: bool,
 }
 
 impl KnownCopies {
-    /// Takes a datacenter's W_data of this one; zero when it has no figure.
+    /// Records another datacenter's W_data for this one; zero when it has no figure.
     pub fn report(&self, from: DatacenterId, durable_through: Timestamp, now: Timestamp) {
         if durable_through == Timestamp::ZERO {
             return;
@@ -49,7 +49,7 @@ impl KnownCopies {
         self.0.lock().remove(&datacenter);
     }
 
-    /// Writes have waited in vain for all of them.
+    /// Records that writes have timed out waiting for all other datacenters.
     fn stalled(&self) {
         self.0.lock().values_mut().for_each(|known| known.is_stalled = true);
     }
@@ -168,7 +168,8 @@ pub struct BudgetStatus {
     pub state: BudgetState,
     /// The datacenter whose writes are furthest ahead of their copies.
     pub datacenter: String,
-    /// The age of what it has copied elsewhere: later writes would be lost with it. `None`: not known.
+    /// The age of the newest state of that datacenter that is copied elsewhere. Later writes would be lost with the
+    /// datacenter. `None`: not known.
     pub uncopied_ms: Option<u64>,
     /// Writes that waited for a copy, were refused, or were acknowledged outside of the budget, since the nodes of each
     /// datacenter started.
@@ -240,8 +241,8 @@ fn mirrors_alike(report: &StatusReply) -> bool {
     report.mirrored_to.windows(2).all(|pair| pair[0].bytes == pair[1].bytes)
 }
 
-/// The age of what is copied elsewhere of a datacenter's writes, and whether it reaches no other one. If the others
-/// store different bytes, the slowest counts.
+/// The age of a datacenter's newest state that is copied elsewhere, and whether it is cut off from all others. If the
+/// others store different bytes, the slowest counts.
 fn uncopied(status: &ReplicationStatus, writer: &str, copies: usize) -> (Option<u64>, bool) {
     let cells: Vec<_> = status.lag.iter().filter(|cell| cell.from == writer).collect();
     let lags = cells.iter().map(|cell| cell.durable_ms.unwrap_or(u64::MAX));

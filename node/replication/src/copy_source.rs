@@ -2,8 +2,8 @@
 //!
 //! Invariants: a view contains everything that was acknowledged here before it was taken, so that it is never older
 //! than what the caller has arranged with all members (silent-member-counts-zero); a partition that is incomplete
-//! itself is no source; at most `VIEWS_MAX` views are kept, and none that is not read from for `VIEW_IDLE_MAX`, because
-//! a view keeps overwritten rows of all groups on disk.
+//! itself is not used as a source; at most `VIEWS_MAX` views are kept, and none that is not read from for
+//! `VIEW_IDLE_MAX`, because a view keeps overwritten rows of all groups on disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +42,7 @@ struct Held {
 }
 
 impl CopyViews {
-    /// Keeps a view under a random name; the one that was idle for longest makes room.
+    /// Keeps a view under a random name; the view that was idle for longest is evicted to make room.
     fn hold(&self, reader: DatacenterId, partition: PartitionId, view: GroupView) -> u64 {
         let name = u64::from_be_bytes(*meridian_env::entropy::request_id().0.first_chunk().expect("16 bytes")).max(1);
         let mut views = self.0.lock();
@@ -69,7 +69,7 @@ impl CopyViews {
         self.0.lock().retain(|_, held| held.used.elapsed() < VIEW_IDLE_MAX);
     }
 
-    /// Releases all of them: the store is about to close.
+    /// Releases all views, because the store is about to close.
     pub fn clear(&self) {
         self.0.lock().clear();
     }
@@ -159,7 +159,7 @@ pub(crate) async fn count_as_empty(inner: &Inner, member: DatacenterId, node_onl
         let request = CountAsEmptyRequest { caller, datacenter, node_only: true };
         let deadline = inner.config.limits.sibling_deadline;
         let reply = call(deadline, request, |request| async move { client.count_as_empty(request).await }).await;
-        // A node that starts later counts every member as having nothing until that has reported.
+        // A node that starts later counts every member as having nothing until that member has reported.
         (reply.is_err() && inner.control.is_live(sibling.node)).then(|| sibling.name.to_string())
     });
     let silent: Vec<String> = join_all(asked).await.into_iter().flatten().collect();

@@ -1,5 +1,4 @@
-//! The datacenters of the cluster: what the catalog says of them, which of them know the last change, and how one is
-//! added.
+//! The datacenters of the cluster: their rows in the catalog, which of them know the last change, and how one is added.
 //!
 //! The catalog's rows decide. A datacenter that was configured from the start and has no row is a member; one that was
 //! added and has not copied the catalog yet is joining.
@@ -53,9 +52,9 @@ pub struct DatacenterEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedDatacenter {
     pub id: u8,
-    /// The raw timestamp of its row: another one later means that another command got the id.
+    /// The raw timestamp of its row: a different value later means that another command got the id.
     pub changed: u64,
-    /// The other datacenters, whose nodes are named as nodes of the new one reach them.
+    /// The other datacenters, with the addresses at which the new datacenter reaches their nodes.
     pub others: Vec<DatacenterEntry>,
 }
 
@@ -72,11 +71,11 @@ pub struct DatacenterListing {
     pub changed: u64,
     /// The datacenters that do not know this change yet, with the reason.
     pub waits_for: Vec<String>,
-    /// What it copies from the others.
+    /// The progress of its full copy from the other datacenters.
     pub copy: Option<FullCopyProgress>,
 }
 
-/// What another datacenter says of all.
+/// Another datacenter's view of all datacenters.
 struct Known {
     name: String,
     /// Its rows, or why it did not respond.
@@ -96,15 +95,15 @@ impl Inner {
         }
     }
 
-    /// Whether the catalog has a row of a datacenter. Rows are written only once all datacenters understand them, so it
-    /// runs no release before `DATACENTERS_LEVEL`.
+    /// Whether the catalog has a row of a datacenter. Rows are written only once all datacenters understand them, so a
+    /// datacenter with a row runs no release older than `DATACENTERS_LEVEL`.
     pub(crate) fn has_row(&self, datacenter: DatacenterId) -> bool {
         let view = self.meta.local_view(PartitionId::CATALOG).ok();
         view.is_some_and(|view| queries::datacenter(&view, datacenter).is_ok_and(|row| row.is_some()))
     }
 
-    /// Whether this datacenter and all others but `changed` understand the rows, as far as they have reported: one that
-    /// is lost too must not prevent a change.
+    /// Whether this datacenter and all others but `changed` understand the rows, as far as they have reported. Another
+    /// lost datacenter must not prevent a change.
     fn understands_rows(&self, changed: DatacenterId) -> bool {
         let levels = self.feature_levels.lock();
         let mut others = levels.iter().filter(|(other, _)| **other != changed);
@@ -139,8 +138,8 @@ impl Replication {
         self.inner.state_of(self.inner.own())
     }
 
-    /// Whether it is committed in all partitions here that they are copied, so that none of them serves requests while
-    /// it is incomplete.
+    /// Whether all partitions here have committed the decision to copy, so that none of them serves requests while it
+    /// is incomplete.
     pub fn is_copy_decided(&self) -> bool {
         let mut here = self.inner.meta.partitions().filter(|partition| self.inner.meta.is_here(*partition));
         here.all(|partition| self.inner.copy_row(partition).is_some())
@@ -203,8 +202,8 @@ impl Replication {
         Ok(ids.into_iter().map(listing).collect())
     }
 
-    /// Registers a new datacenter, which may join once every other one knows it. Repeated for one that has not joined
-    /// yet, it returns the same.
+    /// Registers a new datacenter, which may join once every other one knows it. Repeating the call for a datacenter
+    /// that has not joined yet returns the same result.
     ///
     /// # Errors
     /// `BadDatacenter` for an entry that is not valid, a name that was used before, or a release that is too old.
@@ -284,7 +283,7 @@ impl Replication {
     pub async fn change_datacenter(&self, row: DatacenterRow, before: Option<Stamp>) -> Result<(), ReplicationError> {
         let (inner, name) = (&self.inner, row.name.to_string());
         let (request, until) = (meridian_env::entropy::request_id(), Instant::now() + CHANGE_WAIT_MAX);
-        // A row is understood everywhere if there is one already. Soon after a start the levels still rise.
+        // If the row already exists, all datacenters understand it. Soon after a start the levels still rise.
         while before.is_none() && !inner.understands_rows(row.id) {
             if Instant::now() + CHANGE_PAUSE >= until {
                 let reason = "a datacenter runs an older release: upgrade all nodes first".to_owned();
@@ -318,7 +317,7 @@ impl Replication {
         }
     }
 
-    /// Commits the next state of a datacenter. One that has it already stays as it is.
+    /// Commits the next state of a datacenter. A datacenter that is already in that state is not changed.
     ///
     /// # Errors
     /// As `change_datacenter`.

@@ -1,10 +1,10 @@
 //! Brings the deletes of each volume to every node that holds a copy: mirrors in other datacenters, and the other
 //! replicas of the volume's own datacenter.
 //!
-//! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node queries all nodes that hold
-//! replicas how many deletes each volume has there, and fetches those that it has not taken over yet. After a start it
-//! takes over all of them again: the union stays the same. So a copy has every delete soon after a cut, however long
-//! that was.
+//! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node requests the number of deletes
+//! of each volume from all nodes that hold replicas, and fetches the deletes that it has not applied yet. After a start
+//! it fetches all of them again, which does not change the union. So a copy has every delete soon after a network
+//! partition ends, however long it lasted.
 //!
 //! Invariants: only the volume's own datacenter is queried; a volume whose deletes could not be fetched is requested
 //! again; nothing is fetched while nothing has changed.
@@ -23,7 +23,7 @@ use crate::bulk_server::{delete_counts_path, deletes_path};
 use crate::driver::Inner;
 use crate::sources::Source;
 
-/// Time between two requests to one node, for each node that is queried: with many nodes they become rarer.
+/// Time between two requests to one node, for each node that is queried. With many nodes, requests become rarer.
 const ROUND_PER_NODE: Duration = Duration::from_millis(20);
 const ROUND_MIN: Duration = Duration::from_secs(1);
 /// Deadline of one request.
@@ -33,8 +33,8 @@ const COUNTS_SIZE_MAX: usize = 64 << 20;
 const COUNT_SIZE: usize = 16;
 const TOKEN_SIZE: usize = 8;
 
-/// How many deletes the volumes on a node have, preceded by a token that names the list; only the token if the caller
-/// knows the list already.
+/// How many deletes the volumes on a node have, preceded by a token that identifies the list; only the token if the
+/// caller knows the list already.
 pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64) -> Bytes {
     let own = || counts.iter().filter(|counted| !counted.mirror);
     let token = own().fold(1u64, |token, counted| {
@@ -53,7 +53,7 @@ pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64) -> Bytes {
     encoded.freeze()
 }
 
-/// The token, and the volumes of `owner` with their deletes. None when the bytes are no such list.
+/// The token, and the volumes of `owner` with their deletes. None when the bytes are not such a list.
 fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCount>)> {
     let (token, rest) = bytes.split_first_chunk::<TOKEN_SIZE>()?;
     let (entries, rest) = rest.as_chunks::<COUNT_SIZE>();
@@ -71,9 +71,9 @@ fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCo
 struct Holder {
     owner: DatacenterId,
     bulk: Arc<BulkClient>,
-    /// Names the last list whose deletes are all here.
+    /// Identifies the last list whose deletes are all here.
     known: u64,
-    /// How many deletes of each volume were taken over from this node since the start.
+    /// How many deletes of each volume were fetched from this node since the start.
     taken: BTreeMap<(VolumeId, FileGeneration), u64>,
 }
 
@@ -89,7 +89,7 @@ pub(crate) async fn follow_siblings(inner: Arc<Inner>) {
     follow(&inner, inner.own(), links).await;
 }
 
-/// `links` lead to the nodes that there are at the moment.
+/// `links` lead to the current nodes.
 async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<BulkClient>>) {
     let mut holders: Vec<Holder> = Vec::new();
     loop {
@@ -136,8 +136,8 @@ impl Holder {
     }
 }
 
-/// Takes over the deletes of a volume behind the first `skip` ones from one node; durable on return. Returns how many
-/// the node has.
+/// Fetches and applies one node's deletes of a volume, skipping the first `skip`. They are durable on return. Returns
+/// how many deletes the node has.
 pub(crate) async fn take_deletes(
     inner: &Inner,
     bulk: &BulkClient,

@@ -1,11 +1,11 @@
 //! Datacenters that leave the cluster or were lost, as each node follows them.
 //!
-//! The catalog says which ones there are. From a lost one nothing is taken any more, except what another survivor has
-//! of it. The mirrors of a forgotten one stay, and survivors complete them from each other. A datacenter that leaves,
-//! or that learns that it was given up, takes no writes.
+//! The catalog lists these datacenters. Nothing more is accepted from a lost datacenter, except data that another
+//! survivor has from it. The mirrors of a forgotten datacenter stay, and survivors complete them from each other. A
+//! datacenter that leaves, or that learns that it was given up, accepts no writes.
 //!
-//! It decides nothing: `forgetting` and `leaving` do, at an operator's request. Invariant: a datacenter counts as given
-//! up only when nothing that was received from it before can still be applied.
+//! This module makes no decisions. `forgetting` and `leaving` make them, at an operator's request. Invariant: a
+//! datacenter counts as given up only when nothing that was received from it before can still be applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const LATE_BATCHES_MAX: Duration = Duration::from_secs(15);
 /// How long a write that a node had accepted before it refuses writes may still wait for its commit: longer than a
 /// mutation is retried.
 const LATE_WRITES_MAX: Duration = Duration::from_secs(12);
-/// How often the leader of the control group looks whether volumes need other mirrors.
+/// How often the leader of the control group checks whether volumes need other mirrors.
 const MIRRORS_INTERVAL: Duration = Duration::from_secs(10);
 /// The same for volumes of forgotten datacenters: all survivors are queried.
 const ADOPTED_INTERVAL: Duration = Duration::from_secs(30);
@@ -39,22 +39,23 @@ const ADOPTED_INTERVAL: Duration = Duration::from_secs(30);
 /// What this node knows of datacenters that are gone or leave.
 #[derive(Default)]
 pub(crate) struct Departures {
-    /// Since when nothing is taken from a lost datacenter itself.
+    /// Since when nothing is accepted directly from each lost datacenter.
     given_up: Mutex<BTreeMap<DatacenterId, Instant>>,
     /// Forgotten datacenters with mirrors here, which are completed from those of the other survivors.
     pub adopted: SourceMap,
-    /// Volumes of them that a datacenter of one node has to mirror; with several nodes the control group knows.
+    /// The volumes of forgotten datacenters that a single-node datacenter has to mirror. With several nodes, the
+    /// control group tracks them.
     given: Mutex<BTreeSet<VolumeId>>,
-    /// How much is left of the volumes of a lost datacenter, as last agreed.
+    /// The surviving lengths of the volumes of a lost datacenter, as last agreed.
     lengths: Mutex<BTreeMap<DatacenterId, Arc<BTreeMap<VolumeId, u64>>>>,
-    /// This datacenter leaves the cluster, and takes no writes.
+    /// This datacenter leaves the cluster, and accepts no writes.
     is_leaving: AtomicBool,
-    /// Since when, on this node.
+    /// When this node learned that the datacenter is leaving.
     leaving_since: Mutex<Option<Instant>>,
 }
 
 impl Departures {
-    /// Whether nothing more of a datacenter can be applied but what other survivors have.
+    /// Whether nothing more of a datacenter can be applied, except what other survivors have.
     pub fn is_given_up(&self, datacenter: DatacenterId) -> bool {
         self.given_up.lock().get(&datacenter).is_some_and(|since| since.elapsed() >= LATE_BATCHES_MAX)
     }
@@ -81,7 +82,7 @@ impl Departures {
 }
 
 impl Inner {
-    /// Why this datacenter takes no writes; `None` if it does.
+    /// Why this datacenter refuses writes; `None` if it accepts them.
     pub(crate) fn write_refusal(&self) -> Option<String> {
         let name = &self.config.datacenter_name;
         if self.clock.is_given_up() {
@@ -102,7 +103,7 @@ impl Inner {
         }
     }
 
-    /// Takes the state of this datacenter, as the catalog has it.
+    /// Applies the state of this datacenter from the catalog.
     pub(crate) fn follow_own_state(&self, state: DatacenterState) {
         self.departures.set_leaving(state == DatacenterState::Leaving);
         if !state.is_accepted() {
@@ -118,7 +119,7 @@ impl Inner {
         }
     }
 
-    /// Another datacenter, also one that was forgotten and whose mirrors are here.
+    /// Another datacenter, including one that was forgotten and whose mirrors are here.
     pub(crate) fn source_or_adopted(&self, datacenter: DatacenterId) -> Option<Arc<Source>> {
         self.sources.get(datacenter).or_else(|| self.departures.adopted.get(datacenter))
     }
@@ -191,7 +192,7 @@ fn adopt(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     }
 }
 
-/// Looks from time to time whether volumes need other mirrors: those of this datacenter, and those of forgotten ones.
+/// Checks periodically whether volumes need other mirrors: those of this datacenter, and those of forgotten ones.
 async fn renew_mirrors(inner: Arc<Inner>) {
     let mut adopted_at = Instant::now();
     loop {
@@ -214,7 +215,8 @@ async fn renew_mirrors(inner: Arc<Inner>) {
     }
 }
 
-/// Mirrors volumes of a forgotten datacenter here of which there is only one mirror, if that is up to this datacenter.
+/// Adds a local mirror of each volume of a forgotten datacenter that has only one mirror, if this datacenter is
+/// responsible for it.
 async fn adopt_further(inner: &Inner, forgotten: &Source) {
     let volumes = inner.survivors_of(forgotten.id()).await.0.further_mirrors(inner.own());
     if volumes.is_empty() {

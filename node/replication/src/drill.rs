@@ -1,5 +1,5 @@
-//! What `meridian drill` needs of each datacenter: it closes the links of one for a while, and lists exactly what the
-//! others do not have of it.
+//! Support for `meridian drill`, which closes the links of one datacenter for a while, and lists exactly which of its
+//! writes the other datacenters are missing.
 //!
 //! The state "closed" is a lease: it ends by itself unless the command renews it, so that a datacenter is never cut off
 //! for longer than `LINKS_CLOSED_MS_MAX` after the command has died. It is not stored: a node that restarts during a
@@ -34,17 +34,17 @@ const WRITES_MAX: usize = 5_000;
 const ENTRIES_MAX: usize = 500;
 const ENTRIES_SIZE_MAX: usize = 4 << 20;
 
-/// Until when the links of this node to other datacenters are closed.
+/// The time until which this node's links to other datacenters are closed.
 #[derive(Default)]
 pub(crate) struct ClosedLinks(Mutex<Option<Instant>>);
 
-/// Closes the links of the datacenter that receives it, or opens them.
+/// Closes the links of the datacenter that receives this request, or opens them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinksRequest {
-    /// They open by themselves after this time, at most `LINKS_CLOSED_MS_MAX`; 0 opens them now.
+    /// The links open by themselves after this time, at most `LINKS_CLOSED_MS_MAX`; 0 opens them now.
     pub for_ms: u32,
-    /// They are closed already: only the time is extended.
+    /// The links are already closed, and only the time is extended.
     #[serde(default)]
     pub renews: bool,
 }
@@ -55,7 +55,7 @@ pub struct LinksReport {
     pub datacenter: String,
     pub is_closed: bool,
     /// Everything that the datacenter acknowledged before its links were closed is stamped at or below this, and
-    /// nothing that it accepts later: a raw timestamp. 0 for a renewal.
+    /// everything that it accepts later is stamped above. A raw timestamp; 0 for a renewal.
     pub through: u64,
     /// The clock of the datacenter after the change, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -78,13 +78,13 @@ pub struct DrillPosition {
     pub volumes: Vec<(u32, u64)>,
 }
 
-/// Lists the writes of the datacenter that receives it.
+/// Lists the writes of the datacenter that receives this request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WritesRequest {
-    /// Those behind these entries.
+    /// Only writes after these entries are listed.
     pub after: Vec<DrillPlace>,
-    /// Those stamped at or below it; a raw timestamp.
+    /// Only writes stamped at or below this raw timestamp are listed.
     pub through: u64,
 }
 
@@ -92,7 +92,7 @@ pub struct WritesRequest {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct WritesReport {
     pub writes: Vec<DrillWrite>,
-    /// Where to go on; empty when there are no more.
+    /// Where to continue; empty when there are no more.
     pub next: Vec<DrillPlace>,
 }
 
@@ -157,7 +157,7 @@ fn open_links(inner: &Inner) {
     }
 }
 
-/// The service's part: for the other nodes of this datacenter.
+/// Handles the request from another node of this datacenter.
 pub(crate) async fn close_node_links(inner: &Arc<Inner>, for_ms: u32) -> Result<CloseLinksReply, ReplicationError> {
     set_links(inner, for_ms);
     Ok(CloseLinksReply { timestamp: inner.clock.next_waiting().await?.raw() })
@@ -167,7 +167,7 @@ impl Replication {
     /// Closes the links between this datacenter and all others, on all of its nodes, or opens them.
     ///
     /// # Errors
-    /// This datacenter can't be closed at one stamp: then its links are open.
+    /// This datacenter can't be closed at one stamp. Its links are then open.
     pub async fn set_links(&self, request: &LinksRequest) -> Result<LinksReport, ReplicationError> {
         let inner = &self.inner;
         let silent = self.set_all_links(request.for_ms).await;
@@ -228,7 +228,7 @@ impl Replication {
         Ok(position)
     }
 
-    /// The acknowledged writes of this datacenter behind some positions, in parts.
+    /// The acknowledged writes of this datacenter after the given positions, in parts.
     ///
     /// # Errors
     /// A partition can't be read, or an entry is damaged.
@@ -267,7 +267,7 @@ fn writes_behind(
     (partition, incarnation, sequence): DrillPlace,
     through: Timestamp,
 ) -> Result<Vec<DrillWrite>, ReplicationError> {
-    // Entries that are no longer kept are everywhere.
+    // Entries that are no longer kept have reached every datacenter.
     let from = Sequence(sequence + 1).max(queries::oldest_kept(view, own)?);
     let entries = queries::log_entries(view, own, Incarnation(incarnation), from, ENTRIES_MAX, ENTRIES_SIZE_MAX)?;
     let mut writes = Vec::new();

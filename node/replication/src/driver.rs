@@ -83,7 +83,7 @@ pub(crate) struct Inner {
     pub stopping: watch::Sender<bool>,
     /// The lags that the destinations of our own writes report.
     pub pressure: Mutex<WritePressure>,
-    /// Those reported to this node directly, with their times, for the other nodes of this datacenter.
+    /// The lags reported to this node directly, with their times, for the other nodes of this datacenter.
     lags: Mutex<BTreeMap<DatacenterId, (u64, u64)>>,
     /// A raw timestamp at or after the last write to this datacenter's volumes, as far as this node knows.
     pub bytes_moved_at: AtomicU64,
@@ -105,7 +105,7 @@ pub(crate) struct Inner {
     pub budget_counts: BudgetCounts,
     /// Until when this node's links to other datacenters are closed.
     pub links_closed: ClosedLinks,
-    /// The copies of partitions from other datacenters, and the views that those read here.
+    /// The copies of partitions from other datacenters, and the views that other datacenters read here.
     pub copies: CopyState,
     pub reported_members: ReportedMembers,
     pub rebuilding: RebuildState,
@@ -213,7 +213,7 @@ impl Replication {
     /// neither pulled from nor waited for.
     ///
     /// # Errors
-    /// An address or a name is not valid. The datacenters before it are taken over.
+    /// An address or a name is not valid. The datacenters earlier in the list are still applied.
     pub fn set_datacenters(&self, others: &[(PeerDatacenter, Vec<Group>)]) -> Result<(), ReplicationError> {
         let inner = &self.inner;
         for gone in inner.sources.ids().into_iter().filter(|id| others.iter().all(|(peer, _)| peer.id != *id)) {
@@ -253,9 +253,9 @@ impl Replication {
         self.inner.write_delay()
     }
 
-    /// Returns what a peer remembers once it has reported, after the start, that this node's disk went back in time;
-    /// otherwise never returns. No stamp is issued from then on, and the next start has to renew volumes and logs
-    /// (rollback-detected).
+    /// Waits until a peer reports, after the start, that this node's disk went back in time, and returns the boot that
+    /// the peer remembers. Otherwise never returns. No stamp is issued from then on, and the next start has to renew
+    /// volumes and logs (rollback-detected).
     pub async fn disk_went_back(&self) -> RememberedBoot {
         let mut change = self.inner.went_back.subscribe();
         match change.wait_for(Option::is_some).await.map(|change| *change) {
@@ -343,8 +343,9 @@ impl Inner {
         self.pressure.lock().delay(self.monotonic_ms())
     }
 
-    /// Takes a destination's report of its W_data of this datacenter, zero when it is not slow but stopped. This node
-    /// passes the report on to the other nodes here, at once while writers may have to wait.
+    /// Records a destination's report of its W_data for this datacenter. Zero means that the destination is stopped
+    /// rather than slow. This node passes the report on to the other nodes here, at once while writers may have to
+    /// wait.
     pub fn receive_lag(&self, destination: DatacenterId, durable_through: u64) {
         self.apply_lag(destination, durable_through);
         self.lags.lock().insert(destination, (self.monotonic_ms(), durable_through));
@@ -363,8 +364,8 @@ impl Inner {
         fresh.map(|(destination, (_, durable_through))| (*destination, *durable_through)).collect()
     }
 
-    /// Takes a destination's W_data of this datacenter, reported to this node or another one here. Writers wait
-    /// depending on it. Zero is not caused by speed, and slows no write.
+    /// Applies a destination's W_data for this datacenter, reported to this node or another one here. It determines how
+    /// long writers wait. Zero means that the lag is not caused by speed, and slows no write.
     pub fn apply_lag(&self, destination: DatacenterId, durable_through: u64) {
         self.known_copies.report(destination, Timestamp::from_raw(durable_through), self.clock.wall());
         let age_ms = (durable_through > 0).then(|| self.clock.wall().ms_since(Timestamp::from_raw(durable_through)));
@@ -374,7 +375,7 @@ impl Inner {
     /// What this datacenter reports to a source as its lag: W_data, or zero when something other than speed delays it.
     pub fn own_lag(&self, source: &Source) -> u64 {
         if self.state_of(self.own()) != DatacenterState::Member {
-            return 0; // it copies what others have stored for long: that delays no writer
+            return 0; // a full copy of old data must not delay writers
         }
         let (_, data) = self.watermarks(source);
         let facts = source.facts.lock();
@@ -468,7 +469,7 @@ fn start_source(
 ) -> Result<(), ReplicationError> {
     let source = inner.new_source(peer, data)?;
     if inner.state_of(peer.id) == DatacenterState::Lost {
-        source.choice.lock().origin_forgotten(); // after a restart too, nothing more is taken from it (`one-adopter`)
+        source.choice.lock().origin_forgotten(); // after a restart too, nothing more is pulled from it (`one-adopter`)
     }
     inner.sources.add(Arc::new(source), |source| {
         vec![
@@ -501,8 +502,8 @@ async fn check_clock_periodically(inner: Arc<Inner>) {
     }
 }
 
-/// Commits what this datacenter has of the others, at most once per interval, and at once when a caller waits for it
-/// (status-from-destination).
+/// Commits this datacenter's watermarks for the others, at most once per interval, and at once when a caller waits for
+/// it (status-from-destination).
 async fn report_periodically(inner: Arc<Inner>) {
     loop {
         let _ = tokio::time::timeout(inner.config.limits.report_interval, inner.report_now.notified()).await;

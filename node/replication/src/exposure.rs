@@ -1,9 +1,10 @@
 //! What would be lost with a datacenter: its acknowledged writes that no other datacenter has completely, and its bytes
 //! that are not stored elsewhere.
 //!
-//! Computed from reports alone: the datacenter's own gives what it has acknowledged, each destination's what is
-//! complete there (status-from-destination: the source never counts more). Pure. Invariants: both figures are upper
-//! bounds of what was acknowledged before the datacenter's report was made; a destination without a report has nothing.
+//! Computed from reports alone. The datacenter's own report gives what it has acknowledged, and each destination's
+//! report gives what is complete there (status-from-destination: the source never counts more). Pure. Invariants: both
+//! figures are upper bounds of what was acknowledged before the datacenter's report was made; a destination without a
+//! report has nothing.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ pub(crate) fn exposed(id: DatacenterId, own: &StatusReply, others: &BTreeMap<Dat
 fn holding(reply: &StatusReply) -> HoldingReport {
     let bytes = |to: &DatacenterBytes| Some((id_of(to.datacenter)?, to.bytes));
     let mirrored_to: BTreeMap<DatacenterId, u64> = reply.mirrored_to.iter().filter_map(bytes).collect();
-    // An older release does not say how much there is: at least as much as one datacenter has to mirror.
+    // An older release does not say its total. The total is at least what any one datacenter has to mirror.
     let volume_bytes = reply.volume_bytes.max(mirrored_to.values().copied().max().unwrap_or(0));
     let copies = |source: &SourceStatus| {
         let (applied, durable) = (sequences(&source.applied), sequences(&source.durable));

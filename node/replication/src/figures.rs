@@ -13,7 +13,7 @@ const REPORT_AGE_MS_MAX: u64 = 5000;
 /// One node's figures of replication.
 #[derive(Debug, Clone)]
 pub struct Figures {
-    /// When they were read.
+    /// When the figures were read.
     pub at: Timestamp,
     pub links: Vec<LinkFigures>,
     /// The estimated size of this datacenter's own log, kept for others.
@@ -38,7 +38,7 @@ pub struct Figures {
 #[derive(Debug, Clone)]
 pub struct LinkFigures {
     pub source: String,
-    /// It responds, and no stream from it is held.
+    /// The source responds, and no stream from it is held.
     pub is_up: bool,
     /// Watermarks as last committed; zero before the first.
     pub meta: Timestamp,

@@ -1,5 +1,5 @@
-//! Forgets a datacenter: the survivors agree on what any of them has of it, the writes whose bytes are lost are listed,
-//! their keys fall back to what is complete, and then nothing waits for it any more.
+//! Forgets a datacenter. The survivors agree on which of its data any of them has. The writes whose bytes are lost are
+//! listed, and their keys fall back to complete versions. After that, nothing waits for the datacenter any more.
 //!
 //! Each step is a request of its own, so that an operator's command shows the progress and writes the list before
 //! anything is changed. Each may be repeated, at any node of any survivor. The state is in the catalog: *lost* from the
@@ -35,7 +35,7 @@ use crate::service::await_watermark;
 const REMAINS_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a search waits for the writes of the other survivors.
 const OTHERS_MAX: Duration = Duration::from_secs(30);
-/// How long a request waits until the others have applied what is here, and the pause between two looks.
+/// How long a request waits until the others have applied the local logs, and the pause between two checks.
 const HEADS_MAX: Duration = Duration::from_secs(5);
 const HEADS_PAUSE: Duration = Duration::from_millis(200);
 /// Versions that are read at once, and the time and the lost writes after which a page ends.
@@ -55,7 +55,7 @@ pub struct DepartureRequest {
     /// `next` of the page before.
     #[serde(default)]
     pub after: Option<String>,
-    /// Only says what would happen.
+    /// Only reports what would happen.
     #[serde(default)]
     pub dry_run: bool,
     /// All datacenters that are lost, this one included: they can't confirm its loss. Empty for one that leaves.
@@ -70,7 +70,7 @@ impl DepartureRequest {
     }
 }
 
-/// How far the survivors are. Field names are part of the API.
+/// The progress of the survivors. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DepartureProgress {
     pub name: String,
@@ -79,14 +79,14 @@ pub struct DepartureProgress {
     /// What the next step waits for; empty if it can be taken.
     pub waits_for: Vec<String>,
     /// The survivors have every write that the datacenter acknowledged up to this time, in milliseconds since the Unix
-    /// epoch. Of later ones some may be lost without a trace.
+    /// epoch. Some later writes may be lost without a trace.
     pub known_until_ms: u64,
     /// Log entries that the datacenter had reported and that no survivor has. There may have been more.
     pub unknown_writes: u64,
     /// Bytes of its volumes that only one other datacenter has, on one disk.
     #[serde(default)]
     pub bytes_on_one_disk: u64,
-    /// Buckets whose home it is: they take no writes until they get another one.
+    /// Buckets whose home is this datacenter. They accept no writes until they get another home.
     #[serde(default)]
     pub homes: Vec<String>,
 }
@@ -153,8 +153,8 @@ impl Place {
 }
 
 impl Inner {
-    /// What this datacenter has of another one. Fails while the length of a mirror is not known: a mirror that seems to
-    /// be empty would make intact objects count as lost.
+    /// The data that this datacenter has from another one. Fails while the length of a mirror is not known: a mirror
+    /// that seems to be empty would make intact objects count as lost.
     pub(crate) async fn remains(&self, datacenter: DatacenterId) -> Result<Remains, String> {
         let cursors = self.meta.partitions().map(|partition| async move {
             let view = self.meta.read(partition).await.map_err(|error| error.to_string())?;
@@ -181,7 +181,7 @@ impl Inner {
         })
     }
 
-    /// The reports of all datacenters that take part, but for `datacenter` and others that are lost, with the reasons
+    /// The reports of all datacenters that take part, except `datacenter` and others that are lost, with the reasons
     /// for missing ones.
     pub(crate) async fn survivors_of(&self, datacenter: DatacenterId) -> (Survivors, BTreeMap<DatacenterId, String>) {
         let others = self
@@ -248,12 +248,12 @@ impl Replication {
         ReplicationError::BadDatacenter { name: name.to_owned(), reason: reason.into(), is_conflict: true }
     }
 
-    /// Declares a datacenter lost: from now on the others take nothing from it, and refuse it. One that left may still
-    /// respond; any other must respond to no member, and each of them has to say so. A dry run only returns what would
-    /// be lost.
+    /// Declares a datacenter lost. From now on the others accept nothing from it, and refuse its requests. A datacenter
+    /// that left may still respond. Any other must be unreachable from every member, and each member has to confirm
+    /// that. A dry run only returns what would be lost.
     ///
     /// # Errors
-    /// `NoSuchDatacenter`; `BadDatacenter` for the own one, or one that may still run.
+    /// `NoSuchDatacenter`; `BadDatacenter` for this datacenter, or one that may still run.
     pub async fn give_up_datacenter(&self, request: &DepartureRequest) -> Result<DepartureProgress, ReplicationError> {
         let name = request.name.as_str();
         let (row, before) = self.row_of(name).await?;
@@ -274,7 +274,7 @@ impl Replication {
         self.departure(name).await
     }
 
-    /// How far the survivors of a lost datacenter are.
+    /// The progress of the survivors of a lost datacenter.
     ///
     /// # Errors
     /// `NoSuchDatacenter`; the catalog can't be read.
@@ -300,7 +300,7 @@ impl Replication {
         })
     }
 
-    /// The buckets whose home a datacenter is.
+    /// The buckets whose home is in a datacenter.
     pub(crate) async fn homes_in(&self, datacenter: DatacenterId) -> Result<Vec<String>, ReplicationError> {
         let buckets = queries::buckets(&self.read(PartitionId::CATALOG).await?)?;
         let homes = buckets.into_iter().filter(|bucket| bucket.settings.home == Some(datacenter));
@@ -330,7 +330,8 @@ impl Replication {
         }
     }
 
-    /// The writes whose bytes no survivor has completely, a page at a time. A dry run counts what they have now.
+    /// The writes whose bytes no survivor has completely, a page at a time. A dry run counts what the survivors have
+    /// now.
     ///
     /// # Errors
     /// `BadDatacenter` before the survivors agree, or in a dry run while one does not respond; an invalid token.
@@ -425,8 +426,8 @@ impl Replication {
         })
     }
 
-    /// The survivors that have not applied everything that is here of the logs of all survivors, among it all
-    /// fall-backs: an interrupted command may have made some of them in another datacenter.
+    /// The survivors that have not applied all survivors' log entries that exist here, including all fall-backs. An
+    /// interrupted command may have made some of them in another datacenter.
     async fn behind_logs(&self, lost: DatacenterId) -> Result<Vec<String>, ReplicationError> {
         let own = self.inner.own();
         let others = self.inner.sources.all().into_iter().map(|source| source.id());
@@ -443,7 +444,7 @@ impl Replication {
                 heads.entry(*origin).or_default().insert(partition, OriginCursor::from(position));
             }
         }
-        // Clients go on writing: the others must reach these heads, and not those of a later request.
+        // Clients keep writing. The others must reach these heads, and not those of a later request.
         let until = Instant::now() + HEADS_MAX;
         loop {
             let mut missing = BTreeSet::new();
@@ -484,7 +485,7 @@ impl Replication {
         view.map_err(|source| ReplicationError::Meta { what: "read a partition", datacenter, source })
     }
 
-    /// Lost versions from a place on, and where to continue.
+    /// Lost versions from a position onwards, and where to continue.
     async fn search(
         &self,
         request: &DepartureRequest,
@@ -496,7 +497,7 @@ impl Replication {
         };
         if request.after.is_none() {
             self.await_others(&request.name, row.id).await?;
-            // First, so that no key falls back to a version whose bytes belong to another one.
+            // First, so that no key falls back to a version whose bytes belong to another version.
             if !request.dry_run {
                 self.complete_renames_of(&request.name, row.id).await?;
             }
@@ -546,7 +547,7 @@ impl Replication {
         try_join_all(waits).await.map(drop)
     }
 
-    /// How much the survivors have of each volume of a datacenter.
+    /// The surviving length of each volume of a datacenter.
     async fn lengths_of(
         &self,
         name: &str,
@@ -559,7 +560,7 @@ impl Replication {
         self.inner.departures.lengths(datacenter).ok_or_else(|| Self::conflict(name, progress.waits_for.join("; ")))
     }
 
-    /// How much the others have of each volume of a datacenter that may still grow.
+    /// The length that the other datacenters have of each volume of a datacenter that may still grow.
     async fn lengths_now(
         &self,
         name: &str,

@@ -37,8 +37,8 @@ use crate::sources::Link;
 const FORWARDS_MAX: usize = 1024;
 /// The longest time without progress on the request, or on the response's body.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How long the response may take to begin once the whole request was sent, in addition to what it may wait for others:
-/// for most requests, and for those that copy or assemble bytes.
+/// How long the response may take to begin once the whole request was sent, in addition to any wait for other
+/// datacenters. One limit is for most requests, and one for those that copy or assemble bytes.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 const WORK_WAIT: Duration = Duration::from_secs(600);
 /// The header that names the source of a copy.
@@ -262,7 +262,7 @@ impl Body for Watched {
     }
 }
 
-/// A response's body that holds the slot of its request to its end.
+/// A response's body that holds the slot of its request until the body ends.
 pub(crate) fn patient<B>(body: B, slot: OwnedSemaphorePermit) -> ForwardBody
 where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,

@@ -1,9 +1,10 @@
-//! Copies the state of partitions from other datacenters: all of them for a datacenter that is new or has lost its
-//! disks, single ones when the logs of the others no longer reach back to a cursor (absence-is-merged).
+//! Copies the state of partitions from other datacenters. A datacenter that is new or has lost its disks copies all
+//! partitions. Single partitions are copied when the logs of the others no longer reach back to a cursor
+//! (absence-is-merged).
 //!
-//! The leader of each partition runs its copy: `replicator::PartitionCopy` decides, this shell performs. The progress
-//! is committed with the rows, so that another leader or a restarted node continues it. The catalog comes first,
-//! because requests need its users and buckets; it is complete last, when every partition is.
+//! The leader of each partition runs its copy: `replicator::PartitionCopy` decides, and this module performs the I/O.
+//! The progress is committed with the rows, so that another leader or a restarted node continues it. The catalog comes
+//! first, because requests need its users and buckets. It is marked complete last, after every partition.
 //!
 //! Invariants: at most `COPIES_MAX` partitions are copied at once, and each has one part in flight; every call has a
 //! deadline; nothing here decides when a cursor moves.
@@ -38,18 +39,19 @@ use crate::sources::{LaneState, Source};
 
 /// From this level on every node understands the commands of a copy.
 const COPY_LEVEL: FeatureLevel = FeatureLevel(2);
-/// How often the partitions that this node leads are looked at.
+/// How often the partitions that this node leads are checked.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// Partitions that this node copies at once.
 const COPIES_MAX: usize = 8;
-/// Rows that one command merges: some milliseconds, in which the partition applies nothing else.
+/// Rows that one command merges. They take some milliseconds, during which the partition applies nothing else.
 const ROWS_IN_COMMAND_MAX: usize = 512;
 /// Bytes of rows in a part: it grows while parts arrive, so that a slow link makes progress within the deadline.
 const PART_SIZE_MIN: usize = 64 << 10;
 const PART_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX;
 /// Deadline of a call that reads a part.
 const PART_DEADLINE: Duration = Duration::from_secs(30);
-/// Deadline of a call after which a member counts this datacenter as having nothing: it asks all of its nodes.
+/// Deadline of a call after which a member counts this datacenter as having nothing. The member contacts all of its
+/// nodes.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How far a datacenter has copied the state of the others. Field names are part of the API.
@@ -108,10 +110,10 @@ fn reason_from_wire(reason: u32) -> Option<CopyReason> {
         .find(|known| reason_to_wire(*known) == reason)
 }
 
-/// What the copies of a node share. Nothing of it is durable.
+/// What the copies of a node share. None of this state is durable.
 #[derive(Default)]
 pub(crate) struct CopyState {
-    /// Partitions of which a log no longer reaches back to the cursor here, by the member that said so.
+    /// Partitions of which a log no longer reaches back to the cursor here, by the member that reported it.
     outdated: Mutex<BTreeMap<PartitionId, DatacenterId>>,
     wake: Notify,
     /// The members that count this datacenter as having nothing, since the copy that began at this time.
@@ -140,7 +142,8 @@ impl Inner {
         queries::copy_row(&view).ok()?
     }
 
-    /// Every node has the catalog, which is complete last: it speaks for the datacenter.
+    /// Updates whether the datacenter is complete. The catalog represents the datacenter, because every node has it and
+    /// it completes last.
     pub fn look_at_completeness(&self) {
         let is_incomplete = self.copy_row(PartitionId::CATALOG).is_some_and(|copy| copy.is_incomplete());
         if self.copies.is_incomplete.swap(is_incomplete, Ordering::Relaxed) != is_incomplete {
@@ -155,9 +158,9 @@ impl Inner {
     async fn start_copy(&self, reason: CopyReason) -> Result<(), ReplicationError> {
         let datacenter = self.own();
         let failed = |source| ReplicationError::Meta { what: "begin the copy of a partition", datacenter, source };
-        // Not a stamp: the clock of a datacenter without its log must issue none yet.
+        // Not a stamp: the clock of a datacenter without its log must not issue stamps yet.
         let began = self.clock.wall();
-        // The catalog speaks for the datacenter, so it is marked first.
+        // The catalog represents the datacenter, so it is marked first.
         let catalog = self.meta.start_copy(PartitionId::CATALOG, reason, began, false).await.map_err(failed)?;
         self.look_at_completeness();
         // After an interrupted start the others join the copy that has begun.
@@ -189,7 +192,7 @@ impl Inner {
         let catalog = self.copy_row(PartitionId::CATALOG).filter(CopyRow::is_incomplete);
         let first = running.chain(&catalog).min_by_key(|row| (row.reason, row.began))?;
         let (reason, began) = (first.reason, first.began);
-        // Partitions that were away begin one by one; those of a whole datacenter have one time.
+        // Partitions that were away begin one by one; the partitions of a whole-datacenter copy share one start time.
         let of_copy = rows.iter().filter(|(_, row)| row.reason == reason && row.began >= began);
         let mut status = CopyStatus { reason: reason_to_wire(reason), began: began.raw(), ..CopyStatus::default() };
         let problems = self.copies.problems.lock();
@@ -206,7 +209,7 @@ impl Inner {
     }
 
     /// The other members, the best source first: one that is known to have more, then those that respond, the nearest
-    /// first. Those that were given up are no members.
+    /// first. Datacenters that were given up are not members.
     fn copy_sources(&self, preferred: Option<DatacenterId>) -> Vec<DatacenterId> {
         let mut sources = self.sources.all();
         sources.retain(|source| !self.is_given_up(source.id()));
@@ -320,7 +323,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// Begins the copies of partitions whose cursors are behind the start of a log.
+/// Begins the copies of partitions whose cursors are older than the start of a log.
 async fn start_outdated(inner: &Inner, running: &BTreeMap<PartitionId, AbortHandle>) {
     let outdated = inner.copies.outdated.lock().clone();
     if outdated.is_empty() || inner.control.feature_level() < COPY_LEVEL {
@@ -359,11 +362,11 @@ fn stage_of(row: &CopyRow) -> CopyStage {
     }
 }
 
-/// What a member has of this datacenter's own log behind its end here.
+/// A member's entries of this datacenter's own log that follow the local end of the log.
 enum Kept {
     Nothing,
     Entries(Batch),
-    /// It has more, but not the next entries.
+    /// The member has later entries, but not the ones that follow directly.
     Trimmed,
 }
 
@@ -380,7 +383,7 @@ struct Copying {
 
 async fn copy_partition(inner: Arc<Inner>, partition: PartitionId, row: CopyRow) {
     let preferred = inner.copies.outdated.lock().get(&partition).copied();
-    // A datacenter that takes itself for new may have lost its disks: the others know.
+    // A datacenter that considers itself new may have lost its disks. The other datacenters know if it has.
     let is_empty = !row.reason.is_served_meanwhile();
     let needs = CopyNeeds { to_be_counted: is_empty, own_log: is_empty };
     let mut copy = PartitionCopy::new(needs, inner.copy_sources(preferred));
@@ -434,7 +437,7 @@ impl Copying {
         self.inner.sources.get(member).ok_or_else(|| format!("datacenter {member} is no member any more"))
     }
 
-    /// Has a member count this datacenter as having nothing. Once is enough for all partitions of a copy.
+    /// Makes a member count this datacenter as having nothing. Once is enough for all partitions of a copy.
     async fn ask_to_count(&self, member: DatacenterId) -> Result<(), String> {
         let is_counted = |counted: &(Timestamp, BTreeSet<_>)| counted.0 == self.began && counted.1.contains(&member);
         if is_counted(&self.inner.copies.counted.lock()) {
@@ -502,7 +505,7 @@ impl Copying {
                     let is_merged = row.after == through;
                     stage = Some(stage_of(&row));
                     if !is_merged {
-                        break; // another leader has gone on; so does this one from there
+                        break; // another leader made progress; continue from there
                     }
                 }
                 (_, None) => return Err("another copy of the partition has begun".to_owned()),
@@ -580,7 +583,7 @@ impl Copying {
         Ok(CopyEvent::Committed { stage: stage_of(&row) })
     }
 
-    /// What follows the end of the own log at a member.
+    /// Pulls from a member the entries after the end of this datacenter's own log.
     async fn pull_own(&self, source: &Source, head: &LogHead) -> Result<Kept, String> {
         let cursor = PartitionCursor {
             partition: u32::from(self.partition.0),

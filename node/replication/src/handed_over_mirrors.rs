@@ -1,7 +1,7 @@
 //! Mirrors of datacenters that are gone, which another node of this datacenter is to hold.
 //!
-//! A node that takes over a mirror fetches it from its source. If that is lost, the node that held it before may be the
-//! only one with all of its bytes: they are copied from there.
+//! A node that takes over a mirror fetches it from its source. If the source is lost, the former holder may be the only
+//! node with all of the mirror's bytes. They are then copied from that node.
 //!
 //! Invariants: until the copy is complete, the former holder's file counts and is kept (`old-mirror-counts`); at most
 //! one mirror is copied to a node at a time.
@@ -36,15 +36,16 @@ impl Inner {
         holders
     }
 
-    /// The longest file of a mirror among those of its holder and the nodes before it; `None` while one of them has not
-    /// reported, with that node.
+    /// The longest file of a mirror among those of its holder and its former holders. While one of them has not
+    /// reported, returns that node as the error.
     pub(crate) fn longest_mirror(&self, volume: VolumeId, nodes: impl Iterator<Item = NodeId>) -> Result<u64, NodeId> {
         let length = |node| self.length_at(node, volume).or_else(|| self.is_absent_at(node, volume).then_some(0));
         nodes.map(|node| length(node).ok_or(node)).try_fold(0, |longest, length| Ok(length?.max(longest)))
     }
 
     /// The mirrors of lost and forgotten datacenters that this node has taken over and not committed as whole, with the
-    /// longest file of a former holder. A mirror waits until all of these have reported: any of them may have more.
+    /// longest file of a former holder. A mirror waits until all former holders have reported, because any of them may
+    /// have more.
     fn handed_over(&self) -> Vec<(VolumeId, Option<FormerFile>)> {
         let own = self.config.local.node;
         let is_mine = |volume: &VolumeId| {

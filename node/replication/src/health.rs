@@ -53,7 +53,7 @@ pub(crate) fn lag_state(
         LinkState::Held => LagState::Held,
         LinkState::ClockSkewed => LagState::Clock,
         LinkState::NeedsFullSync => LagState::FullSync,
-        // Nothing newer comes through the relay: it does not reach the source either.
+        // Nothing newer arrives through the relay, so the relay does not reach the source either.
         _ if is_relayed && is_late && !is_moving => LagState::Down,
         _ => match durable_ms.map(std::time::Duration::from_millis) {
             None => LagState::Unknown,

@@ -26,7 +26,7 @@ pub struct VolumeListing {
     /// The length of the primary's file, and how much of it is committed; None while it is unreachable.
     pub length: Option<u64>,
     pub committed: Option<u64>,
-    /// The time to live of its blobs, and when the last of them expires; None if they stay.
+    /// The time to live of its blobs, and when the last of them expires; None if they do not expire.
     #[serde(default)]
     pub ttl_ms: Option<u64>,
     #[serde(default)]
@@ -43,7 +43,7 @@ pub struct CopyListing {
     /// `primary`, `secondary` or `mirror`.
     pub role: String,
     pub length: Option<u64>,
-    /// Live objects in it, and what its file occupies on the disk.
+    /// The bytes of live objects in the copy, and what its file occupies on the disk.
     pub live_bytes: Option<u64>,
     pub occupied_bytes: Option<u64>,
     /// Whether gossip considers its node alive; None when its datacenter is unreachable.

@@ -1,8 +1,8 @@
-//! A datacenter that leaves: it takes no more writes, and goes when everything that it has is stored elsewhere.
+//! A leaving datacenter accepts no more writes, and is removed when all of its data is stored elsewhere.
 //!
-//! Two things have to move. What it has accepted itself is mirrored by others, also where a replica code had asked for
-//! no copy elsewhere. What it mirrors for others gets another place (`Control::renew_mirror_sets`). Then the others
-//! forget it as they would a lost one (`forgetting`), and find nothing missing.
+//! Two kinds of data have to move. The datacenter's own data is mirrored by others, even where a replica code required
+//! no remote copy. The mirrors that it holds for others are moved elsewhere (`Control::renew_mirror_sets`). Then the
+//! others forget it as they would a lost one (`forgetting`), and find nothing missing.
 //!
 //! Invariants: every figure is the report of the datacenter that stores the bytes (status-from-destination); nothing
 //! counts as stored elsewhere before every node of the leaving datacenter refuses writes and has finished those that it
@@ -46,7 +46,7 @@ pub struct LeaveRequest {
 }
 
 impl Replication {
-    /// Lets a datacenter leave, or one that leaves stay; repeated, it returns the progress.
+    /// Marks a datacenter as leaving, or cancels that. A repeated call returns the progress.
     ///
     /// # Errors
     /// `NoSuchDatacenter`; `BadDatacenter` for the last one, and for one that is gone.
@@ -128,7 +128,8 @@ impl Inner {
     async fn nodes_that_write(&self, leaving: DatacenterId) -> Vec<String> {
         let finishes = |node: &str| format!("{node} finishes the writes that it has accepted");
         if leaving == self.own() {
-            // The other nodes are queried by the datacenter that takes the last steps: that is never this one.
+            // The other nodes are queried by the datacenter that performs the last steps, which is never the leaving
+            // one.
             let is_done = self.departures.takes_no_writes();
             return if is_done { Vec::new() } else { vec![finishes(self.config.datacenter_name.as_str())] };
         }

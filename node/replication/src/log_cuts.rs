@@ -1,11 +1,12 @@
 //! Cuts the logs that are kept for datacenters that are away, once they are larger than `log.retain_bytes`.
 //!
 //! A member that returns later copies the partitions (`full_copy`). The tombstones that it is missing stay until it has
-//! them (trim-the-released). A member that responds but is slow keeps the logs: it would be further behind after a
-//! copy. One that copies a partition needs what follows its rows, or it would have to copy them again and again.
+//! them (trim-the-released). A member that responds but is slow prevents a cut, because it would be further behind
+//! after a copy. A member that is copying a partition needs the entries that follow the copied rows, or it would have
+//! to copy them again and again.
 //!
-//! Invariant: a log is cut only while a member does not respond, and only what all others have applied; each partition
-//! may keep an equal share.
+//! Invariant: a log is cut only while a member does not respond, and only up to what all other members have applied;
+//! each partition may keep an equal share.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ use crate::report::kept_log;
 const CUT_LEVEL: FeatureLevel = FeatureLevel(2);
 /// A member that has not responded for this long is away.
 const AWAY_MS_MIN: u64 = 30_000;
-/// What a cut leaves of the share of a partition, so that the next one has some entries to remove.
+/// The percentage of a partition's share that remains after a cut, so that the next cut has some entries to remove.
 const LEFT_PERCENT: u64 = 85;
 /// The most commands to one log in one round.
 const CUTS_IN_ROUND_MAX: usize = 16;
@@ -36,7 +37,7 @@ impl LogCuts {
         self.0.lock().insert(member, now_ms);
     }
 
-    /// The members that are not away. One that has never responded counts from the first call on.
+    /// The members that are not away. For a member that has never responded, the time counts from the first call.
     fn present(&self, members: &[DatacenterId], now_ms: u64) -> Vec<DatacenterId> {
         let mut responded = self.0.lock();
         responded.retain(|member, _| members.contains(member));

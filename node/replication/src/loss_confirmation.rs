@@ -1,7 +1,8 @@
 //! Whether a datacenter may be given up as lost: no node of any other member reaches it.
 //!
-//! Losing it is final, and a link that is down looks the same from one side. So each other member has to respond. Those
-//! that are lost as well are named together, or were given up before.
+//! Declaring a datacenter lost is final, and from one side a broken link looks the same as a lost datacenter. So each
+//! other member has to respond. Members that are also lost must be named in the same request, or must have been given
+//! up before.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use crate::error::reason_of;
 use crate::sources::Source;
 
 impl Inner {
-    /// Why the datacenter `name` can't be given up; `None` if no member reaches it. `also_lost` are not asked.
+    /// Why the datacenter `name` can't be given up; `None` if no member reaches it. `also_lost` are not queried.
     pub(crate) async fn reason_to_keep(
         &self,
         (name, lost): (&str, DatacenterId),
@@ -37,7 +38,7 @@ impl Inner {
             );
         }
         let siblings = self.siblings.iter().map(|sibling| async move {
-            // This node also speaks for those that do not respond.
+            // This node also decides for siblings that do not respond.
             let reaches = self.may_reach(sibling.client(), lost).await.unwrap_or(false);
             reaches.then(|| format!("it responds to node {}: its link to this node is down", sibling.name))
         });
@@ -52,7 +53,7 @@ impl Inner {
         join_all(asked).await.into_iter().flatten().next()
     }
 
-    /// Asks all nodes of another member: one of them may have a link that the others lost.
+    /// Queries all nodes of another member: one of them may have a link that the others lost.
     async fn reason_of_member(&self, (name, lost): (&str, DatacenterId), member: &Source) -> Option<String> {
         let other = &member.peer.name;
         let nodes = member.links_in_turn().into_iter();
@@ -70,7 +71,7 @@ impl Inner {
         })
     }
 
-    /// Whether a datacenter may respond to another node: it says which ones do not.
+    /// Whether a datacenter may respond to another node. That node reports which datacenters do not respond to it.
     async fn may_reach(
         &self,
         mut client: ReplicationClient<Channel>,

@@ -171,7 +171,7 @@ impl MetadataLane {
         }
     }
 
-    /// From where to pull now: the source itself, or its relay. `None` before the source has responded for the first
+    /// Where to pull from now: the source itself, or its relay. `None` before the source has responded for the first
     /// time, if no other member relays.
     fn via(&self) -> Option<Arc<Source>> {
         match self.inner.way_to(&self.source) {
@@ -210,7 +210,7 @@ impl MetadataLane {
 
     fn follow_leadership(&mut self) {
         for partition in self.inner.meta.partitions() {
-            // A partition that is filled with copied rows pulls what follows them.
+            // A partition that is filled with copied rows pulls only the entries after those rows.
             let is_filled = self.inner.is_incomplete() && self.inner.delays_logs(partition);
             let leads = self.inner.meta.serving(partition) && !is_filled;
             let known = self.streams.get(&partition).is_some_and(|stream| *stream.state() != StreamState::Stopped);
@@ -350,7 +350,7 @@ impl MetadataLane {
         if is_forgotten(status) {
             self.inner.refuse_as_forgotten();
         } else if status.code() == tonic::Code::Unauthenticated {
-            // Its datacenter goes on without this node, which may not know that yet.
+            // Its datacenter continues without this node, which may not know that yet.
             tracing::error!(source = %via.peer.name, "this node was removed from its datacenter: stop it");
             self.inner.clock.forbid();
         }
@@ -423,7 +423,7 @@ impl MetadataLane {
                 via.not_served(PartitionId(batch.partition as u16));
                 return Event::PullFailed { reason: detail() };
             }
-            // Only the source itself can say that its log does not continue what is here.
+            // Only the source itself can say that its log is not a continuation of the local copy.
             Ok(refusal) if self.is_relay(via) => {
                 if refusal != Refusal::AheadOfSource {
                     self.source.choice.lock().relay_failed(self.inner.monotonic_ms(), via.id());

@@ -170,7 +170,7 @@ impl MirrorFetch {
                 Ok(reached) => {
                     quiet_replies = match next {
                         _ if reached > have => 0,
-                        // The source did not wait: it is stopping, or the volume ends. The next report will show it.
+                        // The source did not wait: it is stopping, or the volume ends. The next report will show which.
                         Next::Wait if began.elapsed() < WAIT / 2 => EMPTY_RESPONSES_MAX,
                         _ => quiet_replies + 1,
                     };
@@ -206,7 +206,7 @@ impl MirrorFetch {
         }
     }
 
-    /// Takes over the deletes of the volume from the node whose bytes are fetched next.
+    /// Fetches the deletes of the volume from the node whose bytes are fetched next.
     async fn take_deletes(&self) -> Result<(), FetchFailure> {
         let unanswered = self.unanswered.load(Ordering::Relaxed);
         let link = self.link(unanswered);

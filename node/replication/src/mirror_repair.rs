@@ -18,7 +18,7 @@ use crate::sources::{Link, Source};
 /// Deadline of one request.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Repairs what it can, and updates what is parked.
+/// Repairs as many ranges as possible, and updates the parked ranges.
 pub(crate) async fn repair_mirror(inner: &Inner, volume: VolumeId) {
     let _ = inner.volumes.recheck_damage(volume).await; // it may have been repaired before this start
     let Some(status) = inner.volumes.state(volume) else { return };

@@ -1,8 +1,8 @@
 //! Compares the live needles of a mirror with those of its source, and repairs the mirror.
 //!
-//! Both count the needles that end before what both have committed. The parts of the volume that differ are divided
-//! until their needles can be listed. Then the deletes of the source are taken over once more, and if needles are still
-//! missing here, the index of the mirror is made again from its data.
+//! Both sides count the needles that end within the length that both have committed. The parts of the volume that
+//! differ are divided until their needles can be listed. Then the deletes of the source are fetched once more, and if
+//! needles are still missing here, the index of the mirror is rebuilt from its data.
 //!
 //! Invariants: only the volume's own datacenter decides what is deleted, so a difference that remains is listed and
 //! changes no data; the bytes themselves are verified by `verify_worker`.
@@ -25,7 +25,7 @@ use crate::error::reason_of;
 use crate::sources::{Link, Source};
 use crate::verification::fid_prefix;
 
-/// Into so many parts one that differs is divided.
+/// A part that differs is divided into this many parts.
 const PARTS: u64 = 16;
 /// Most needles that one reply lists.
 pub(crate) const NEEDLES_LISTED_MAX: usize = 4096;
@@ -52,7 +52,7 @@ struct Mirror<'m> {
 type Needles = BTreeSet<(NeedleKey, u64)>;
 
 impl Replication {
-    /// Compares a mirror on this node, and rests `rest` times as long as the reads here took.
+    /// Compares a mirror on this node, and sleeps `rest` times as long as the reads here took.
     pub(crate) async fn compare_mirror(&self, volume: VolumeId, rest: u32) -> Result<(), String> {
         let inner = &*self.inner;
         let status = inner.volumes.state(volume).filter(|status| status.mirror && !status.filling);
@@ -95,7 +95,7 @@ fn is_in(known: &DifferenceListing, volume: VolumeId) -> bool {
     known.needle.as_ref().is_some_and(|needle| needle.starts_with(&prefix))
 }
 
-/// Divides a part of a volume. The bounds are rising, and there is at least one part.
+/// Divides a part of a volume. The bounds are ascending, and there is at least one part.
 fn bounds_in(part: &Range<u64>) -> Vec<u64> {
     let step = (part.end - part.start).div_ceil(PARTS).max(1);
     let mut bounds: Vec<u64> = (0..PARTS).map(|at| part.start + at * step).filter(|at| *at < part.end).collect();

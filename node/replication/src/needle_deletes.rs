@@ -66,7 +66,7 @@ impl Replication {
 }
 
 impl Inner {
-    /// Deletes a needle in this datacenter's mirror of its volume, if there is one; twice is as good as once.
+    /// Deletes a needle in this datacenter's mirror of its volume, if there is one. Idempotent.
     pub(crate) async fn delete_in_mirror(&self, fid: Fid) -> Result<(), String> {
         let Some((node, _)) = self.mirror_here(fid.volume) else { return Ok(()) };
         if node == self.config.local.node {

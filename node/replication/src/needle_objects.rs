@@ -1,6 +1,6 @@
 //! Finds the objects that needles belong to, so that operators read keys instead of offsets.
 //!
-//! Invariant: only the partitions on this node are searched; what is not found is remembered as well.
+//! Invariant: only the partitions on this node are searched; failed lookups are cached too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What an operator changes of a datacenter's nodes: one is added, one leaves, one is given up; and what moves then.
+//! Operator changes to a datacenter's nodes (add, leave, give up), and the data that moves as a result.
 //!
 //! The control group commits each change, and repair carries it out.
 //!
@@ -74,7 +74,7 @@ pub struct RemovedNode {
     pub mirrors: u64,
     #[serde(default)]
     pub mirror_bytes: u64,
-    /// How long that takes at a usual speed.
+    /// How long the move takes at a usual speed.
     #[serde(default)]
     pub seconds: u64,
 }
@@ -115,7 +115,7 @@ impl Replication {
         Ok(content)
     }
 
-    /// Lets a node that leaves stay. What has moved comes back as the nodes are evened out.
+    /// Cancels the departure of a node. Data that has moved returns when the nodes are rebalanced.
     ///
     /// # Errors
     /// `NoSuchNode`; `Nodes`.
@@ -149,7 +149,7 @@ impl Replication {
         joining.find(|node| node.addresses.info.name.as_str() == name).map(|node| node.id)
     }
 
-    /// What a node holds.
+    /// The replicas and mirrors that a node holds.
     pub(crate) fn content(&self, node: NodeId, name: String) -> RemovedNode {
         self.content_among(&self.inner.control.volumes(), &self.inner.control.mirrors(), (node, name))
     }

@@ -1,9 +1,9 @@
-//! What other datacenters have of this one: its logs, of which every member keeps the entries as they came, and the
-//! mirrors of its volumes. A datacenter that goes on from its last node takes back what that one has not received
+//! Queries the data that other datacenters have from this one: its logs, whose entries every member keeps as received,
+//! and the mirrors of its volumes. A datacenter that restarts from its last node fetches back what that node is missing
 //! (`explicit-restart`).
 //!
-//! It works without a running node. Invariant: every call has a deadline, and each node of a datacenter is queried
-//! once.
+//! This module works without a running node. Invariant: every call has a deadline, and each node of a datacenter is
+//! queried once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,15 +32,15 @@ pub struct OwnLogs {
     datacenters: BTreeMap<DatacenterId, (DatacenterName, Vec<ReplicationClient<Channel>>)>,
 }
 
-/// What a datacenter has of a log behind its end here.
+/// Another datacenter's entries of a log that follow the local end of the log.
 #[derive(Debug)]
 pub struct KeptLog {
     pub partition: PartitionId,
     /// How many entries it has that are missing here.
     pub missing: u64,
-    /// It no longer has the next ones.
+    /// The datacenter no longer has the next entries.
     pub is_trimmed: bool,
-    /// The next ones, or why it does not give any.
+    /// The next entries, or why the datacenter returns none.
     pub batch: Result<Batch, String>,
 }
 
@@ -71,11 +71,12 @@ impl OwnLogs {
         self.datacenters.iter().map(|(id, (name, _))| (*id, name))
     }
 
-    /// What follows the ends of these logs in a datacenter; not all of it, if it is much. Logs of which it has no more
-    /// than this one are left out. It has the logs of this datacenter and its own; all of `heads` are of one origin.
+    /// Fetches from a datacenter the entries after the ends of these logs, or a part of them if there are many. Logs in
+    /// which it has no further entries are left out. It serves the logs of this datacenter and its own logs; all of
+    /// `heads` are of one origin.
     ///
     /// # Errors
-    /// Why it does not say so for all of them.
+    /// The reason why the datacenter did not respond for all of the logs.
     pub async fn behind(
         &self,
         datacenter: DatacenterId,
@@ -123,7 +124,7 @@ impl OwnLogs {
     /// What a datacenter has of the volumes of this one.
     ///
     /// # Errors
-    /// Why none of its nodes says so.
+    /// The reason why none of its nodes returned the list.
     pub async fn volumes(&self, datacenter: DatacenterId) -> Result<KeptVolumes, String> {
         let mut reason = "it has no nodes".to_owned();
         for client in self.clients(datacenter) {
@@ -161,11 +162,11 @@ impl OwnLogs {
     }
 }
 
-/// The volumes of which `datacenter` has these mirrors. One that was not begun is left out, and so is one on a node
-/// that is silent there and has reported nothing since the responding node started.
+/// The volumes of which `datacenter` has these mirrors. A mirror that was not created yet is left out, and so is a
+/// mirror on a node that is silent there and has reported nothing since the responding node started.
 ///
 /// # Errors
-/// A running node there has not yet reported how its mirrors are made.
+/// A running node there has not yet reported the headers of its mirrors.
 pub(crate) fn kept_volumes(datacenter: DatacenterId, mirrors: &[MirrorCopy]) -> Result<Vec<KeptVolume>, String> {
     let mut kept = Vec::new();
     for copy in mirrors.iter().filter(|copy| !copy.absent && (copy.live || !copy.code.is_empty())) {
@@ -184,7 +185,7 @@ pub(crate) fn kept_volumes(datacenter: DatacenterId, mirrors: &[MirrorCopy]) -> 
     Ok(kept)
 }
 
-/// Adds what a node has responded to `found`; returns the logs that are to be requested from another node.
+/// Adds a node's response to `found`; returns the logs that are to be requested from another node.
 fn sort_out(
     datacenter: DatacenterId,
     asked: &BTreeMap<PartitionId, LogHead>,

@@ -1,10 +1,10 @@
 //! A datacenter that was founded again after all of its disks were lost gets back what other datacenters have of it.
 //!
 //! `full_copy` copies the rows and the end of the log. This module registers the volumes again, from the mirrors of all
-//! other datacenters, and says what is missing until everything is back. The nodes then fetch the bytes of their
+//! other datacenters, and reports what is missing until everything is restored. The nodes then fetch the bytes of their
 //! volumes from the mirrors, as for any replica that is missing (`control`).
 //!
-//! Invariants: no volume is created or listed before every member has named its mirrors (ids-issued-once,
+//! Invariants: no volume is created or listed before every member has listed its mirrors (ids-issued-once,
 //! `one-adopter`); the rebuild ends only when no row and no byte is missing that another datacenter has.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,15 +26,16 @@ use crate::human_format::{short_bytes, short_duration};
 use crate::own_logs::kept_volumes;
 use crate::sources::Source;
 
-/// How often the leader of the control group looks at the rebuild.
+/// How often the leader of the control group checks the rebuild.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A datacenter that gets back what it has lost. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildProgress {
-    /// When it was founded again, in milliseconds since the Unix epoch; 0 while it is not known whether it has to be.
+    /// When it was founded again, in milliseconds since the Unix epoch; 0 while it is not known whether that is
+    /// necessary.
     pub since_ms: u64,
-    /// Its volumes are known again. Before that, nobody knows how much is missing.
+    /// Its volumes are known again. Until then, the amount of missing data is unknown.
     pub volumes_known: bool,
     /// All metadata is back.
     pub metadata_complete: bool,
@@ -90,7 +91,7 @@ impl RebuildProgress {
     }
 }
 
-/// What the rebuild waits for. Nothing of it is durable.
+/// What the rebuild waits for. None of this state is durable.
 #[derive(Default)]
 pub(crate) struct RebuildState {
     waits_for: Mutex<String>,
@@ -102,15 +103,16 @@ impl Inner {
         self.control.rebuild().filter(|record| record.stage != RebuildStage::Complete)
     }
 
-    /// Why this datacenter can't list its volumes: others would take those that it does not know for gone.
+    /// Why this datacenter can't list its volumes: other datacenters would treat the volumes that it does not know yet
+    /// as gone.
     pub fn unknown_volumes(&self) -> Option<String> {
         let record = self.rebuild().filter(|record| record.stage == RebuildStage::Volumes)?;
         let since = record.began;
         Some(format!("its disks were lost, and it does not know its volumes again yet (since {since})"))
     }
 
-    /// A node of another datacenter boots with an empty disk, and was known before: what its datacenter has reported to
-    /// have is not there any more, at least on that node. Until it reports again, it counts as having nothing, its own
+    /// A node of another datacenter boots with an empty disk, and was known before. The data that its datacenter has
+    /// reported no longer exists, at least on that node. Until it reports again, it counts as having nothing, its own
     /// writes included.
     pub fn disk_lost(&self, peer: Peer) {
         let Some(source) = self.sources.get(peer.datacenter) else { return };
@@ -148,7 +150,7 @@ impl Inner {
         })
     }
 
-    /// Whether the bytes of a volume that was taken over are not on its primary's disk yet.
+    /// Whether the bytes of a volume that was adopted are not on its primary's disk yet.
     fn is_missing(&self, volume: &VolumeRecord) -> bool {
         let Some(length) = volume.sealed_length.filter(|_| volume.state == VolumeState::Sealed) else { return false };
         !self.is_whole_at(volume.primary, volume, length)
@@ -212,12 +214,12 @@ impl Inner {
     }
 }
 
-/// Stands for the report of a datacenter that has lost a disk and does not respond: nothing is there.
+/// An empty report that substitutes for that of a datacenter that has lost a disk and does not respond.
 fn lost_report() -> StatusReply {
     StatusReply { rebuild: Some(RebuildMessage::default()), ..StatusReply::default() }
 }
 
-/// Looks after a rebuild until the driver stops.
+/// Drives a rebuild until the driver stops.
 pub(crate) async fn run(inner: Arc<Inner>) {
     loop {
         tokio::time::sleep(ROUND_INTERVAL).await;
@@ -239,7 +241,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// Combines the reports of two nodes of a datacenter: what one of them misses counts.
+/// Combines the reports of two nodes of a datacenter. Data that either node is missing counts as missing.
 pub(crate) fn add_rebuild_status(report: &mut StatusReply, theirs: Option<RebuildMessage>) {
     let Some(theirs) = theirs else { return };
     let Some(ours) = &mut report.rebuild else {
@@ -280,8 +282,8 @@ impl Replication {
         all.map(listing).collect()
     }
 
-    /// Why this datacenter has to copy all partitions before it serves clients; `None` if it has not to, or once that
-    /// is committed.
+    /// Why this datacenter has to copy all partitions before it serves clients; `None` if it does not have to, or once
+    /// the copy is committed.
     pub fn copy_to_begin(&self) -> Option<CopyReason> {
         let is_lost = self.inner.rebuild().is_some();
         let is_new = self.own_state() == DatacenterState::Joining;

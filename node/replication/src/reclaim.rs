@@ -1,9 +1,9 @@
 //! Reclaims the bytes of overwritten and deleted objects, and the log entries that every member has applied.
 //!
-//! Each partition queues its superseded rows. Its leader works the queue off behind stable-data and the longest read:
-//! it deletes the needles that this datacenter owns on all replicas, and then drops the rows in one committed command.
-//! Every datacenter does so with its own queue; mirrors get the deletes from the owner (`delete_sets`). How the deleted
-//! bytes become free disk space is the business of `meridian-volume`.
+//! Each partition queues its superseded rows. Its leader processes the rows that are older than stable-data and the
+//! longest read. It deletes the needles that this datacenter owns on all replicas, and then drops the rows in one
+//! committed command. Every datacenter does so with its own queue; mirrors get the deletes from the owner
+//! (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk space.
 //!
 //! Invariants: a row is dropped only when its needles are deleted durably on every replica; nothing else is kept, so
 //! that a new leader continues from the queue; rows whose volumes do not respond delay no others; the work is limited
@@ -40,12 +40,12 @@ const ROWS_IN_BATCH: usize = 1024;
 const BATCHES_IN_ROUND_MAX: usize = 40;
 /// The most rows per second over the partitions that this node leads.
 const ROWS_PER_SECOND_MAX: u32 = 50_000;
-/// How long rows whose volumes did not respond are left alone.
+/// How long rows whose volumes did not respond wait before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the losers of conflicts are looked at again: their keys may have been deleted.
+/// How often the losers of conflicts are checked again: their keys may have been deleted.
 const LOSERS_INTERVAL: Duration = Duration::from_secs(60);
-/// The queue is read from its start at least this often: a row that lost on its late arrival is before those that were
-/// done already.
+/// The queue is read from its start at least this often. A row that arrived late and lost is queued before rows that
+/// were already processed.
 const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(600);
 /// Rows of a queue that are counted in one round, for the figures.
 const ROWS_COUNTED_MAX: usize = 20_000;
@@ -55,7 +55,7 @@ const LOG_ENTRIES_KEPT: u64 = 1024;
 const TRIMS_IN_ROUND_MAX: usize = 16;
 /// The most commands to one partition in one round that count its rows for the usage of buckets.
 const COUNTS_IN_ROUND_MAX: usize = 64;
-/// The space of removed rows is returned after this many, or after this time if there are fewer.
+/// The space of removed rows is freed after this many rows, or after this time if there are fewer.
 const COMPACT_AFTER_ENTRIES: u64 = 100_000;
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// A lag of stable-data above this is given as the reason for waiting.
@@ -67,7 +67,7 @@ pub struct ReclaimListing {
     /// Overwritten and deleted versions and parts, and their bytes.
     pub rows: u64,
     pub bytes: u64,
-    /// Why they wait; empty when there are none.
+    /// Why the rows wait; empty when there are none.
     pub reason: String,
 }
 
@@ -142,7 +142,7 @@ impl Queue {
 /// Rows of a queue that are due.
 struct Batch {
     rows: Vec<Reclaimable>,
-    /// Those of the rows' needles that are in volumes of this datacenter or of a forgotten one, and not in use.
+    /// The rows' needles that are in volumes of this datacenter or of a forgotten one, and not in use.
     needles: BTreeMap<VolumeId, Needles>,
     /// Rows that were left out, because they lost a conflict and can still be restored.
     losers: usize,
@@ -151,7 +151,7 @@ struct Batch {
 }
 
 impl Batch {
-    /// `None` if no row behind `after` is due.
+    /// `None` if no row after `after` is due.
     fn read(
         inner: &Inner,
         view: &GroupView,
@@ -202,7 +202,7 @@ impl Batch {
 #[derive(Default)]
 struct Needles {
     keys: Vec<NeedleKey>,
-    /// Of a volume whose datacenter was forgotten: each survivor deletes them in its own mirror.
+    /// Needles of a volume whose datacenter was forgotten. Each survivor deletes them in its own mirror.
     of_mirror: Vec<Fid>,
     end_offset: u64,
 }
@@ -212,14 +212,14 @@ struct Worker {
     replicas: Replicas,
     /// When the next batch may begin.
     free_at: Mutex<Instant>,
-    /// For each partition that this node leads, up to which stamp no read needs superseded rows any more.
+    /// For each partition that this node leads, the stamp up to which no read needs superseded rows any more.
     unread: Mutex<BTreeMap<PartitionId, Timestamp>>,
     /// The renames of earlier incarnations of this datacenter are complete.
     has_completed_renames: AtomicBool,
 }
 
 impl Replication {
-    /// Works the reclaim queues off; never returns.
+    /// Processes the reclaim queues; never returns.
     pub async fn reclaim(self, replicas: Replicas) {
         let (free_at, unread) = (Mutex::new(Instant::now()), Mutex::default());
         let worker = Worker { inner: self.inner, replicas, free_at, unread, has_completed_renames: false.into() };
@@ -271,7 +271,7 @@ impl Worker {
             reads.retain(|partition, _| led.contains(partition));
             let unread = led.into_iter().filter_map(|partition| {
                 // Nothing that is still to be applied here supersedes a row at or below the closed timestamp.
-                // Stable-data alone does not say that in a cluster of one datacenter.
+                // Stable-data alone does not guarantee that in a cluster of one datacenter.
                 let closed = queries::state(&self.inner.meta.local_view(partition).ok()?).ok()?.closed;
                 let reads = reads.entry(partition).or_default();
                 Some((partition, reads.advance(self.inner.monotonic_ms(), stable_data.min(closed))))
@@ -285,7 +285,7 @@ impl Worker {
         let (inner, mut queues) = (&self.inner, BTreeMap::new());
         loop {
             tokio::time::sleep(ROUND_INTERVAL).await;
-            // A full disk is no reason to wait: this makes room on it.
+            // A full disk is no reason to wait, because reclaim frees space on it.
             if inner.control.feature_level() < RECLAIM_LEVEL || !inner.control.is_led() {
                 continue;
             }
@@ -470,7 +470,7 @@ impl Worker {
         let mut waiting = self.inner.reclaim.waiting.lock();
         let backlog = waiting.entry(partition).or_default();
         backlog.counted = last;
-        // Rows that were dropped before they were counted leave an error, which ends with the queue.
+        // Rows that were dropped before they were counted make the count inexact until the queue is empty.
         (backlog.rows, backlog.bytes) = if is_empty { (0, 0) } else { (backlog.rows + rows, backlog.bytes + bytes) };
         Ok(())
     }
@@ -495,7 +495,7 @@ struct Compaction {
     trimmed: u64,
 }
 
-/// Returns the space of removed rows, on leaders and followers alike; never returns.
+/// Frees the space of removed rows, on leaders and followers alike; never returns.
 async fn compact(inner: &Arc<Inner>) {
     let mut compactions = BTreeMap::new();
     loop {

@@ -1,11 +1,11 @@
 //! Relays: while a datacenter can't be reached, its log and the bytes of its volumes come from another member that has
 //! them (`any-member-relays`).
 //!
-//! `replicator::RelayChoice` decides from where; both lanes follow it. This module serves the volumes of another
-//! datacenter as this one knows them, and keeps what the fetches of mirrors need to know about the relay.
+//! `replicator::RelayChoice` selects the relay, and both lanes follow that choice. This module serves the volumes of
+//! another datacenter as this one knows them, and keeps what the fetches of mirrors need to know about the relay.
 //!
-//! Invariants: a relay repeats what the origin has reported, never more, so that W_data behind it is true; it sends
-//! only bytes that its own mirror has verified.
+//! Invariants: a relay repeats what the origin has reported, never more, so that W_data at the destination is correct;
+//! it sends only bytes that its own mirror has verified.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(crate) struct MirrorRelay {
 }
 
 impl MirrorRelay {
-    /// From the list that the relay has sent.
+    /// Built from the list that the relay has sent.
     pub fn new(through: Arc<Source>, volumes: &[VolumeInfo]) -> Self {
         let held = volumes.iter().filter(|info| info.held_bytes > 0);
         let holders = held.filter_map(|info| Some((VolumeId::from_raw(info.volume).ok()?, NodeId(info.primary))));
@@ -75,9 +75,9 @@ pub(crate) struct KnownVolumes {
 }
 
 impl KnownVolumes {
-    /// Takes over a list, of the source itself or of a relay. Lists of older releases do not say where a volume is to
-    /// be stored, and can't be repeated. A list with a volume of which nothing is known yet closes no registry: without
-    /// that volume W_data behind this relay would claim too much (closed-before-watermark).
+    /// Stores a list from the source itself or from a relay. Lists of older releases do not say where a volume is to be
+    /// stored, and can't be relayed. A list that contains a volume of unknown state does not close the registry.
+    /// Without that volume, W_data at this relay's destinations would be too high (closed-before-watermark).
     pub fn take(&mut self, reply: &VolumesReply) {
         let (repeatable, other): (Vec<_>, Vec<_>) =
             reply.volumes.iter().filter(|info| !info.unreported).partition(|info| !info.stored_in.is_empty());
@@ -90,7 +90,7 @@ impl KnownVolumes {
 }
 
 impl Inner {
-    /// From where the log and the volumes of a source come now.
+    /// Where the log and the volumes of a source come from now.
     pub(crate) fn way_to(&self, source: &Source) -> Way {
         if !source.choice.lock().is_silent() {
             return Way::Direct;
@@ -116,7 +116,7 @@ impl Inner {
         }
     }
 
-    /// Whether the relay of a source waits for this datacenter in turn: then none of the two reaches the source.
+    /// Whether the relay of a source waits for this datacenter in turn: then neither of the two reaches the source.
     pub(crate) fn relays_nothing(&self, source: &Source) -> bool {
         let Some(relay) = source.facts.lock().through else { return false };
         let (from, own) = (u32::from(source.id().get()), u32::from(self.own().get()));
@@ -133,8 +133,8 @@ impl Inner {
         Timestamp::from_raw(known.unwrap_or(0))
     }
 
-    /// The volumes of another datacenter as this one knows them, for a member that can't reach it. Waits like the list
-    /// of the own ones.
+    /// The volumes of another datacenter as this one knows them, for a member that can't reach it. Waits like the
+    /// listing of this datacenter's own volumes.
     pub(crate) async fn relayed_volumes(
         &self,
         origin: &Source,

@@ -1,5 +1,5 @@
-//! What object operations need from other datacenters: bytes that are not here, and write freezes for a bucket's
-//! deletion.
+//! Services that object operations need from other datacenters: bytes that are not here, and write freezes for a
+//! bucket's deletion.
 //!
 //! Invariants: a fetch reads only bytes stored on the called node (it is never proxied again); every other member
 //! confirms a write freeze, or the call fails and names the unreachable one.
@@ -240,7 +240,8 @@ impl RemoteBuckets for Replication {
     ) -> Result<WriteFreezeOutcome, RemoteError> {
         let unreachable = |datacenter: String, reason| RemoteError::Unreachable { datacenter, reason };
         if self.inner.has_final_log(attempt.datacenter).await {
-            // What its catalog had committed is here; an attempt that did not commit there never will.
+            // Everything that its catalog had committed is here. An attempt that did not commit there will never
+            // commit.
             let outcome = meridian_object::write_freeze_outcome(&self.inner.meta, bucket, attempt).await;
             return outcome.map_err(|error| unreachable(format!("{}", attempt.datacenter), error.to_string()));
         }

@@ -1,6 +1,6 @@
-//! Completes renames of which this datacenter has the new name, but not the removal of the old one: the datacenter that
-//! made them has lost the end of a log (`meridian_index`, `old_names`). Undoes those of a forgotten datacenter of which
-//! only the removal is here.
+//! Completes renames of which this datacenter has the new name, but not the removal of the old one. This happens when
+//! the datacenter that made them has lost the end of a log (`meridian_index`, `old_names`). Also undoes the renames of
+//! a forgotten datacenter of which only the removal is here.
 //!
 //! Every rename is checked, in every datacenter, by the leader of the partition with its new name. Usually the old name
 //! is removed already, and only the row of the rename is dropped.
@@ -24,7 +24,7 @@ use crate::reclaim::{RECLAIM_LEVEL, in_words};
 
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
-/// The datacenter that renames has this long to remove the old name itself, also if its coordinator has failed.
+/// The datacenter that renames has this long to remove the old name itself, even if its coordinator has failed.
 const LEFT_AFTER_MS: u64 = 40_000;
 /// Renames that are checked together.
 const RENAMES_IN_BATCH: usize = 128;
@@ -69,15 +69,16 @@ impl Inner {
         Ok(())
     }
 
-    /// Leaves one name to each object that a lost datacenter has renamed. Call it when everything is here that any
-    /// survivor has of its logs, and before it is forgotten.
+    /// Ensures that each object that a lost datacenter has renamed has one name. Call it when this datacenter has all
+    /// of the lost one's log entries that any survivor has, and before it is forgotten.
     pub(crate) async fn complete_renames_of(&self, lost: DatacenterId) -> Result<(), String> {
         let partitions = || self.meta.partitions().filter(|partition| !partition.is_catalog());
         let (mut renamed, mut known_through) = (BTreeSet::new(), Timestamp::MAX);
         for partition in partitions() {
             let view = self.meta.read(partition).await.map_err(in_words)?;
             known_through = known_through.min(queries::cursor(&view, lost).map_err(in_words)?.applied_through);
-            // Of all datacenters: a key must not fall back to a version that another lost one has renamed.
+            // Process the renames of all datacenters. A key must not fall back to a version that another lost one has
+            // renamed.
             for origin in self.origins(&view)? {
                 let mut after = Timestamp::ZERO;
                 loop {
@@ -172,7 +173,7 @@ impl Inner {
         Ok(complete)
     }
 
-    /// Whether this datacenter may have made renames before this incarnation whose old names are still there.
+    /// Whether this datacenter may have made renames before this incarnation whose old names still exist.
     pub(crate) async fn has_renames_before(&self, incarnation: Incarnation) -> Result<bool, String> {
         for partition in self.meta.partitions().filter(|partition| !partition.is_catalog()) {
             let view = self.meta.read(partition).await.map_err(in_words)?;

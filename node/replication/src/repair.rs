@@ -1,7 +1,6 @@
-//! What an operator sees and changes of repair: copies under way with their progress, what is missing, how long it
-//! takes.
+//! The operator's view and control of repair: copies in progress, missing data, and the estimated time.
 //!
-//! Invariants: lengths are the word of the nodes that make the copies; an estimate is given only once bytes have moved.
+//! Invariants: lengths are reported by the nodes that make the copies; an estimate is given only once bytes have moved.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +32,7 @@ pub struct RepairListing {
     /// Deleted data that still occupies the disks of this datacenter, mirrors included.
     #[serde(default)]
     pub deleted_bytes: u64,
-    /// Space that the node that received the request has returned since its start.
+    /// Space that the node that received the request has freed since its start.
     #[serde(default)]
     pub freed_bytes: u64,
     pub bytes_per_second: u64,
@@ -42,7 +41,7 @@ pub struct RepairListing {
     /// Overwritten and deleted data that waits for reclaim.
     #[serde(default)]
     pub reclaim: ReclaimListing,
-    /// What the nodes have read again of their volumes, and what is damaged.
+    /// The progress of the nodes' volume verification, and the damage found.
     #[serde(default)]
     pub verification: VerificationListing,
 }
@@ -112,7 +111,7 @@ impl Replication {
         own.chain(others).map(|(live, occupied)| occupied.saturating_sub(live + VOLUME_HEADER_SIZE)).sum()
     }
 
-    /// Pauses repair or lets it go on.
+    /// Pauses repair or resumes it.
     ///
     /// # Errors
     /// Why control did not commit it.

@@ -118,7 +118,7 @@ pub(crate) async fn own_report(inner: &Inner) -> StatusReply {
     for (node, reply) in join_all(asked).await {
         match reply {
             Ok(other) => add_report(&mut report, other),
-            // While it does not respond, others are still missing bytes of its volumes.
+            // Even while the node does not respond, other datacenters are still missing bytes of its volumes.
             Err(_) => {
                 add_bytes(&mut report, volumes_of(inner, node));
             }
@@ -331,7 +331,7 @@ fn catalog_position(inner: &Inner) -> u64 {
 struct OwnBytes {
     /// By the datacenter that has to mirror them.
     mirrored_to: Vec<DatacenterBytes>,
-    /// Those that any other datacenter has to mirror, and those that none has.
+    /// The bytes that some other datacenter has to mirror, and the bytes that none has to.
     mirrored: u64,
     unmirrored: u64,
 }
@@ -414,7 +414,7 @@ fn source_status(inner: &Inner, source: &Source, committed: &[WatermarkReport]) 
 }
 
 /// The last applied sequence of an origin's log that is stamped at or below a watermark. Stamps increase with sequences
-/// (stamps-only-rise), so it is found by binary search. Entries that are no longer kept are below it.
+/// (stamps-only-rise), so it is found by binary search. Entries that are no longer kept are below the watermark.
 pub(crate) fn whole_through(
     view: &dyn KvRead,
     applied: &LogPosition,

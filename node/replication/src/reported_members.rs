@@ -1,8 +1,8 @@
-//! What the other datacenters say of the members of the cluster, while this one has no catalog that says it.
+//! The cluster membership as other datacenters report it, while this datacenter has no catalog that records it.
 //!
-//! A datacenter that is new or has lost its disks begins with the datacenters that `node.toml` names. Since that was
-//! written, some may have been forgotten and others added. Their catalogs know, and each of them is read before a
-//! partition is copied.
+//! A datacenter that is new or has lost its disks begins with the datacenters that `node.toml` names. Since that file
+//! was written, some may have been forgotten and others added. The catalogs of the other datacenters record this, and
+//! each is read before a partition is copied.
 //!
 //! Invariants: a datacenter that any member has given up is neither copied from nor waited for; no copy begins before
 //! every member that is known to another one is connected here (silent-member-counts-zero).
@@ -48,7 +48,7 @@ impl Inner {
         !self.state_of(datacenter).is_accepted() || self.reported_members.is_given_up(datacenter)
     }
 
-    /// Reads which members there are in the catalog of one of them.
+    /// Reads the list of members from the catalog of one member.
     ///
     /// # Errors
     /// It does not respond, or names a member that is not connected here yet.
@@ -63,7 +63,7 @@ impl Inner {
         }
     }
 
-    /// Asks all other members about one that does not respond: it may have been given up.
+    /// Queries all other members about one that does not respond: it may have been given up.
     pub async fn learn_fate_of(&self, silent: DatacenterId) {
         let others = self.sources.all().into_iter().filter(|source| source.id() != silent);
         join_all(others.map(|source| async move { drop(self.learn_members_from(&source).await) })).await;
@@ -71,7 +71,7 @@ impl Inner {
 }
 
 impl Replication {
-    /// What other datacenters have said of the members of the cluster, while this one copied its catalog.
+    /// The members that other datacenters reported while this one copied its catalog.
     pub fn reported_members(&self) -> Vec<DatacenterRow> {
         self.inner.reported_members.0.lock().values().cloned().collect()
     }

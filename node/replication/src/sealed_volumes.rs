@@ -1,10 +1,11 @@
 //! The sealed volumes of a source datacenter, which it lists only when they have changed: there may be very many, and a
 //! long poll returns several times a second.
 //!
-//! It also remembers which of their mirrors on this node are not whole yet, and commits that they are: a silence of
-//! this node then does not move them.
+//! This module also tracks which of their mirrors on this node are not complete yet, and commits each mirror that
+//! becomes complete. Such a mirror is not moved when this node goes silent.
 //!
-//! Invariant: what is not listed again was taken over; every `LIST_INTERVAL` all are, whatever the token says.
+//! Invariant: a volume is omitted from the list only after it was processed; every `LIST_INTERVAL` all volumes are
+//! listed, regardless of the token.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,12 +17,12 @@ use crate::blob_lane::RemoteVolume;
 use crate::driver::Inner;
 use crate::sources::Source;
 
-/// How often all are listed again: a mirror may have been damaged, or its fetch may have ended early.
+/// How often all sealed volumes are listed again: a mirror may have been damaged, or its fetch may have ended early.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct SealedVolumes {
-    /// That of the last reply, when it was first given, and how many mirrors of the source this node held then.
+    /// The token of the last reply, when it was first received, and how many mirrors of the source this node held then.
     listed: Option<(u64, Instant, usize)>,
     /// Mirrors on this node that are not committed as whole, with the length of their volumes.
     growing: BTreeMap<VolumeId, u64>,
@@ -31,14 +32,14 @@ impl SealedVolumes {
     /// The token for the source: 0 requests the whole list.
     pub(crate) fn known(&self, inner: &Inner, source: &Source) -> u64 {
         let Some((token, at, held)) = self.listed else { return 0 };
-        // A mirror that is given to this node, or taken from it, is found in a list.
+        // A full list is needed to find a mirror that was assigned to this node or moved away.
         let is_as_before = held == mirrors_here(inner, source.id())
             && source.facts.lock().mirror_moves == inner.control.mirror_moves(source.id());
         if is_as_before && at.elapsed() < LIST_INTERVAL { token } else { 0 }
     }
 
-    /// Takes over the volumes of a reply. `listed` is its token if it had the sealed ones, and all of them were taken
-    /// over.
+    /// Processes the volumes of a reply. `listed` is the reply's token if the reply included the sealed volumes and all
+    /// of them were processed.
     pub(crate) async fn take(
         &mut self,
         inner: &Inner,

@@ -58,18 +58,18 @@ pub struct ReplicationService {
     driver: Arc<OnceLock<Replication>>,
 }
 
-/// What this node's disk says of a node that boots.
+/// What this node's disk records about a booting node.
 #[derive(Debug, Clone)]
 pub struct BootKnowledge {
     /// The last boot of that node.
     pub remembered: Option<RememberedBoot>,
-    /// The last incarnation that any node of its datacenter has named, if that is another one.
+    /// The last incarnation that any node of its datacenter has named, if that is another datacenter.
     pub incarnation: Incarnation,
-    /// Whether this disk can remember any.
+    /// Whether this disk can hold a record of any boot.
     pub disk: DiskState,
     /// The cluster map of that node's datacenter.
     pub map: Option<DatacenterMap>,
-    /// It is the own map, and the control group has committed it.
+    /// The map is that of this datacenter, and the control group has committed it.
     pub is_map_committed: bool,
     /// The incarnation under which this datacenter was founded again after all of its disks were lost.
     pub founded_again: Option<Incarnation>,
@@ -133,30 +133,32 @@ fn own_volume(inner: &Inner, record: &meridian_control::VolumeRecord) -> (Option
     }
     let Some(sibling) = inner.siblings.get(record.primary) else { return (None, true) };
     let state = sibling.volume(record.id).filter(|state| !state.mirror);
-    // A length from another node than the primary is never taken as evidence that the volume has lost bytes.
+    // A length from a node other than the primary is never taken as evidence that the volume has lost bytes.
     let report = state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: false });
     (report, !sibling.is_known())
 }
 
-/// Names the sealed volumes and what the registry says of them. Every node of the datacenter gives the same.
+/// A token that identifies the sealed volumes and their registry records. It is the same on every node of the
+/// datacenter.
 fn sealed_token(records: &[meridian_control::VolumeRecord]) -> u64 {
     token(records.iter().filter_map(|record| {
         let length = record.sealed_length?;
         let is_dropped = u64::from(record.state == VolumeState::Dropped);
         let place = u64::from(record.primary.0) << 1 | is_dropped;
-        // They change when a datacenter leaves or is lost.
+        // The mirrors change when a datacenter leaves or is lost.
         let mirrors = record.mirrors.iter().fold(0_u64, |set, id| set | 1_u64.rotate_left(u32::from(id.get())));
         Some([u64::from(record.id.get()), u64::from(record.epoch.0), place, length, mirrors])
     }))
 }
 
-/// Names a list by a hash; never 0.
+/// Identifies a list by a hash; never 0.
 pub(crate) fn token<const N: usize>(entries: impl Iterator<Item = [u64; N]>) -> u64 {
     let mix = |token: u64, word: u64| (token.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     entries.flatten().fold(0, mix) | 1
 }
 
-/// The files of this node, without the sealed ones if `sealed_known` names them, and the token that does.
+/// The files of this node, without the sealed ones if `sealed_known` identifies them, and the current token of the
+/// sealed files.
 fn node_volumes(volumes: &VolumeSet, sealed_known: u64) -> (Vec<VolumeStatus>, u64) {
     // Before the sealed ones are counted: a volume that is sealed meanwhile is listed, or changes the token.
     let growing = volumes.growing_lengths();
@@ -657,8 +659,9 @@ struct News {
     from: Option<meridian_types::Sequence>,
 }
 
-/// What follows a cursor in the log of this datacenter, or in the copy of another one's: the caller can't reach that
-/// one (`any-member-relays`), or it is the caller itself, which may have lost its last entries (`explicit-restart`).
+/// The entries after a cursor in this datacenter's log, or in the copy of another datacenter's log. In the second case,
+/// either the caller can't reach that datacenter (`any-member-relays`), or the log is the caller's own and the caller
+/// may have lost its last entries (`explicit-restart`).
 fn look(inner: &Inner, cursor: &PartitionCursor) -> Result<Look, Status> {
     let partition = fields::partition("partition", cursor.partition)?;
     let position = fields::position("position", cursor.position.as_ref())?;

@@ -42,7 +42,7 @@ pub struct NodeVolume {
 }
 
 impl NodeVolume {
-    /// What other datacenters wait for.
+    /// The state without the space figures: the part that other datacenters wait for.
     fn without_space(self) -> Self {
         Self { live_bytes: 0, occupied_bytes: 0, ..self }
     }
@@ -104,7 +104,7 @@ impl Sibling {
         self.volumes.lock().as_ref()?.get(&volume).copied()
     }
 
-    /// Takes over a report; `is_whole`: it lists the sealed files too.
+    /// Stores a report. With `is_whole`, the report lists the sealed files too.
     fn take(&self, listed: Volumes, is_whole: bool) -> Change {
         let mut volumes = self.volumes.lock();
         let Some(known) = volumes.as_mut().filter(|_| !is_whole) else {
@@ -218,7 +218,7 @@ impl Siblings {
     }
 }
 
-/// Follows the volumes on one other node until that is removed or the driver stops.
+/// Follows the volumes on one other node until that node is removed or the driver stops.
 pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
     let mut sealed_known = 0;
     let limits = inner.config.limits.clone();

@@ -1,7 +1,7 @@
 //! The other datacenters that this node replicates with. They change while the node runs: one joins, or is forgotten.
 //!
-//! Callers get the sources that there are now. A source that was removed in the meantime stays usable for the calls
-//! that have begun; its tasks have ended.
+//! Callers get the current sources. A source that was removed in the meantime stays usable for the calls that have
+//! begun; its tasks have ended.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(crate) struct SourceMap(RwLock<BTreeMap<DatacenterId, Entry>>);
 
 struct Entry {
     source: Arc<Source>,
-    /// What pulls from it.
+    /// The tasks that pull from the source.
     tasks: Vec<AbortHandle>,
 }
 

@@ -136,7 +136,7 @@ pub struct SourceFacts {
     pub parked_from: BTreeMap<VolumeId, u64>,
     /// The damaged ranges of mirrors here, which are parked.
     pub damaged: BTreeMap<VolumeId, Vec<Range<u64>>>,
-    /// `Control::mirror_moves` at the last report that `watermark` took.
+    /// `Control::mirror_moves` at the last report that `watermark` processed.
     pub mirror_moves: u64,
     /// The primary of each volume at the source.
     pub primaries: BTreeMap<VolumeId, NodeId>,
@@ -476,7 +476,7 @@ mod tests {
         report(&mut facts, 2000, 20);
         facts.fetched(volume, generation, 2000);
         assert_eq!((facts.watermark.value(), facts.parked.len()), (at(10), 1));
-        // What the fetch itself had parked is complete once it has arrived; the damage remains.
+        // A range that the fetch itself had parked is complete once it has arrived; the damage remains.
         facts.watermark.park(volume, generation, 2000..3000);
         facts.parked_from.insert(volume, 2000);
         report(&mut facts, 3000, 30);

@@ -29,7 +29,7 @@ use crate::report::recent_report;
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member may take to respond; the next round requests its report again.
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
-/// An older report contains less and nothing wrong: members that request it within one round share one.
+/// An older report is conservative, never wrong. So members that request a report within one round share it.
 const REPORT_AGE_MS_MAX: u32 = 1000;
 /// The most commands to one partition in one round; the rest waits for the next round, so that writes are not delayed.
 const COMMANDS_IN_ROUND_MAX: u32 = 8;
@@ -84,8 +84,8 @@ async fn follow_members(inner: &Inner) {
     });
     let replies = join_all(asked).await;
     let own = member_report(inner.own(), &recent_report(inner, u64::from(REPORT_AGE_MS_MAX)));
-    // After the reports: a datacenter whose joining is committed here from now on copies what these reports contain. So
-    // nothing is released that it has not received (silent-member-counts-zero).
+    // Read after the reports. A datacenter whose joining is committed here from now on copies what these reports
+    // contain. So nothing is released that it has not received (silent-member-counts-zero).
     let known = match inner.meta.read(PartitionId::CATALOG).await.map(|view| queries::datacenters(&view)) {
         Ok(Ok(rows)) => rows,
         Ok(Err(error)) => return tracing::error!(%error, "the datacenters can't be read; nothing is released"),
@@ -105,7 +105,7 @@ async fn follow_members(inner: &Inner) {
     let (members, forgotten): (Vec<_>, Vec<_>) = known.iter().partition(|row| row.state.takes_part());
     let mut stable = inner.stable.lock();
     stable.round(members.iter().map(|row| row.id), reports);
-    // Also one that an earlier round has added while its links were being removed.
+    // This also removes a datacenter that an earlier round has added while its links were being removed.
     let others = forgotten.iter().filter(|row| row.id != inner.own());
     others.for_each(|row| stable.remove_member(row.id));
 }
@@ -146,7 +146,7 @@ fn log_feature_level(inner: &Inner) -> FeatureLevel {
     let levels = inner.feature_levels.lock().clone();
     let others = inner.sources.ids().into_iter().map(|other| {
         let reported = levels.get(&other).copied();
-        // One that was added has not started yet, or reports the first level while it starts.
+        // A datacenter that was added has not started yet, or reports the first level while it starts.
         if inner.has_row(other) { Some(reported.unwrap_or_default().max(DATACENTERS_LEVEL)) } else { reported }
     });
     FeatureLevel::in_force(others.chain([Some(inner.control.feature_level())]))

@@ -74,7 +74,7 @@ pub struct DatacenterStatus {
     /// The replication log that it keeps: bytes, estimated from some of its entries, and the age of its oldest one.
     pub log_bytes: u64,
     pub log_oldest_age_ms: Option<u64>,
-    /// A larger log is warned of, and the time until then at the average rate of the log.
+    /// The log size above which a warning is shown, and the time until the log reaches it at its average rate.
     #[serde(default)]
     pub log_retain_bytes: u64,
     #[serde(default)]
@@ -85,7 +85,7 @@ pub struct DatacenterStatus {
     /// The copy of other datacenters' metadata that is in progress there.
     #[serde(default)]
     pub copy: Option<FullCopyProgress>,
-    /// It lost all of its disks, and gets its data back from the others.
+    /// The datacenter lost all of its disks, and gets its data back from the others.
     #[serde(default)]
     pub rebuild: Option<RebuildProgress>,
     /// The sequence of its catalog's own log, and the entries of all origins that its catalog has applied.
@@ -128,7 +128,7 @@ pub struct LagCell {
     /// W_meta as a raw timestamp, and its age.
     pub meta: u64,
     pub visible_ms: Option<u64>,
-    /// W_data likewise.
+    /// W_data as a raw timestamp, and its age.
     pub data: u64,
     pub durable_ms: Option<u64>,
     /// The age of the destination's report.
@@ -179,8 +179,8 @@ pub struct Exposure {
     pub missing: Vec<MissingBytes>,
     /// Bytes that no other datacenter has to mirror, by their replica code.
     pub unmirrored_bytes: u64,
-    /// Writes and bytes of datacenters that lost their disks, of which this one has the only copy until these are
-    /// rebuilt.
+    /// Writes and bytes of datacenters that lost their disks, of which this one has the only copy until those
+    /// datacenters are rebuilt.
     #[serde(default)]
     pub returning_writes: u64,
     #[serde(default)]
@@ -209,7 +209,8 @@ enum Reachability {
 }
 
 impl Reachability {
-    /// `responds`: to the call that every node always has in flight, so that a cut shows there within seconds.
+    /// `responds`: the datacenter responds to the call that every node always has in flight, so that a cut shows there
+    /// within seconds.
     fn of(has_response: bool, responds: bool) -> Self {
         match (has_response, responds) {
             (true, _) => Reachability::InTime,

@@ -1,18 +1,17 @@
 //! Finds and deletes the needles of failed writes: bytes that are durable in volumes of this datacenter, and that no
-//! row will ever name, because the client or a node went away before the object was committed. Also deletes expired
-//! blobs.
+//! row will ever name, because the client or a node failed before the object was committed. Also deletes expired blobs.
 //!
 //! The leader of each partition raises its *horizon*: from then on `apply` refuses new references to needles stamped at
-//! or below it. Each node then searches the volumes that it leads. A needle behind the horizons of all partitions that
-//! no partition refers to will never be referred to (horizon-before-sweep). Blobs have no row; they are recognised by
-//! their head.
+//! or below it. Each node then searches the volumes that it leads. A needle that is older than the horizons of all
+//! partitions and is unreferenced will never be referenced (horizon-before-sweep). Blobs have no row; they are
+//! recognised by their head.
 //!
 //! No index leads from a needle to its row, so a search reads the object rows of all partitions. It covers only volumes
-//! in which such needles may be (`Replicas::with_unknown_writes`): without failures, one search follows each start.
+//! that may contain such needles (`Replicas::with_unknown_writes`): without failures, one search follows each start.
 //!
 //! Invariants: a partition's horizon is read from the same view as its references; only the datacenter that owns a
-//! volume decides, and all copies take over its deletes (`delete_sets`); a datacenter whose disks went back in time
-//! deletes nothing, because others may have rows that it has lost (rollback-detected).
+//! volume decides, and all copies apply its deletes (`delete_sets`); a datacenter whose disks went back in time deletes
+//! nothing, because others may have rows that it has lost (rollback-detected).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,17 +27,17 @@ use tokio::time::Instant;
 use crate::driver::Replication;
 use crate::reclaim::{RECLAIM_LEVEL, in_words};
 
-/// A search begins this often while a write may take its longest time, and within these limits.
+/// The number of searches within the longest allowed duration of a write. The interval is clamped to the limits below.
 const SEARCHES_IN_WRITE: u32 = 4;
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3600);
 /// The shortest limit for a write: far above the differences of clocks.
 const WRITE_MIN: Duration = Duration::from_secs(5);
-/// Needles of the volumes that are searched with one look at all rows; each takes eight bytes of memory.
+/// Needles of the volumes that are searched in one scan of all rows; each takes eight bytes of memory.
 const NEEDLES_IN_PASS_MAX: u64 = 8 << 20;
-/// The search rests for this many times as long as each step took, because clients need the disk too.
+/// The search sleeps for this many times as long as each step took, because clients need the disk too.
 const REST_FACTOR: u32 = 4;
-/// How long an expired blob is left, for nodes whose clocks are late.
+/// How long an expired blob is kept, for nodes whose clocks are behind.
 const EXPIRED_MS_MIN: u64 = 10_000;
 
 /// How far a volume was searched.
@@ -60,9 +59,10 @@ struct Search {
     searched: BTreeMap<VolumeId, Searched>,
     /// Where unused needles may be: the offsets before which to search.
     unsearched: BTreeMap<VolumeId, u64>,
-    /// The volumes with unknown writes of the last round: what such a write has appended may have come after it.
+    /// The volumes that had unknown writes in the last round. Such a write may have appended its bytes after that
+    /// round.
     noted_before: Vec<VolumeId>,
-    /// When the rows were last read. What was written before is behind the horizon at the next time.
+    /// When the rows were last read. Needles written before that are below the horizon at the next read.
     rows_read_at: Instant,
 }
 
@@ -95,7 +95,7 @@ impl Replication {
 }
 
 impl Search {
-    /// In the partitions that this node leads.
+    /// Raises the horizons in the partitions that this node leads.
     async fn raise_horizons(&self) {
         let meta = &self.replication.inner.meta;
         for partition in meta.partitions().filter(|partition| !partition.is_catalog() && meta.serving(*partition)) {
@@ -141,7 +141,7 @@ impl Search {
         Ok(())
     }
 
-    /// The volumes that this node leads and that may have unused needles, with the number of their live ones.
+    /// The volumes that this node leads and that may have unused needles, with the number of their live needles.
     fn due(&mut self) -> Vec<(VolumeId, u64)> {
         let inner = &self.replication.inner;
         let volumes = inner.control.volumes();
@@ -186,8 +186,9 @@ impl Search {
             (greatest, closed) = (greatest.max(of_partition), closed.min(closed_at));
             (horizon, used) = (horizon.min(of_partition), found);
         }
-        // An object that was renamed meanwhile may be in no view, if that of its new partition is older than the move.
-        // The old one then has a mark with its needles, until the horizon has passed the move (one-owner-after-a-move).
+        // An object that was renamed meanwhile may be in no view, if the view of its new partition is older than the
+        // move. The old partition then has a mark with its needles, until the horizon has passed the move
+        // (one-owner-after-a-move).
         if greatest > closed {
             return Err("the rows were read for longer than a write may take".to_owned());
         }
@@ -199,7 +200,7 @@ impl Search {
 
     async fn search(&mut self, volume: VolumeId, horizon: Timestamp, known: Vec<NeedleKey>) -> Result<(), String> {
         let inner = &self.replication.inner;
-        // Blobs expire by this clock: a wrong one would delete those that are still to be read.
+        // Blobs expire by this clock: a wrong clock would delete blobs that must still be readable.
         if let Some(refusal) = inner.clock.refusal() {
             return Err(in_words(refusal));
         }

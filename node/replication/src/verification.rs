@@ -1,4 +1,5 @@
-//! What an operator sees and requests of verification: each node reads its volumes again and again (`verify_worker`).
+//! The operator's listing and requests for verification, in which each node periodically rereads its volumes
+//! (`verify_worker`).
 //!
 //! Invariants: each node reports what is on its own disks; damage that no copy could repair is listed until it is
 //! repaired or deleted.
@@ -37,26 +38,26 @@ pub struct VerificationListing {
     pub silent: BTreeMap<String, String>,
 }
 
-/// What one node has read again of its volumes.
+/// The verification progress of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeVerification {
     pub node: String,
     /// All data is read again within this time.
     pub period_seconds: u64,
-    /// Bytes that were read in the present round, and of how many.
+    /// Bytes that were read in the current round, and the round's total.
     pub round_bytes: u64,
     pub round_bytes_total: u64,
-    /// For how long the data that waits longest was not read.
+    /// The time since the least recently verified data was read.
     pub oldest_seconds: u64,
     /// Since the node started: bytes read, and damaged ranges found and repaired.
     pub verified_bytes: u64,
     pub damaged: u64,
     pub repaired: u64,
-    /// What is damaged now, at most 1000 ranges, and how many there are.
+    /// The currently damaged ranges, at most 1000, and their total number.
     pub damage: Vec<DamageListing>,
     pub damaged_ranges: u64,
-    /// What was damaged and is repaired, the newest last, at most 100 ranges since the node started.
+    /// The ranges repaired since the node started, the newest last; at most 100.
     pub repaired_damage: Vec<DamageListing>,
     /// Volumes that should have a complete file on the node and have none. They are copied from other nodes.
     pub missing_volumes: Vec<u32>,
@@ -137,7 +138,7 @@ pub(crate) struct Shared {
 }
 
 impl VerificationState {
-    /// Requests a verification. One that was requested before and has not ended counts for both.
+    /// Requests a verification. An earlier request that has not finished satisfies the new request too.
     pub fn start(&self, volume: Option<u32>) {
         let mut shared = self.shared.lock();
         shared.runs.retain(|(_, run)| run.volume != volume || !run.ended);
@@ -153,7 +154,7 @@ impl VerificationState {
 }
 
 impl Inner {
-    /// What there is to verify on this node.
+    /// The files to verify on this node.
     pub(crate) fn files_to_verify(&self) -> Vec<FileToVerify> {
         let lengths = self.volumes.committed_lengths().into_iter();
         lengths.map(|(volume, length)| FileToVerify { volume, length }).collect()
@@ -181,7 +182,7 @@ impl Inner {
         let ranges = damaged.iter().flat_map(|status| status.damaged.iter().map(move |range| (status, range)));
         let nodes = self.control.nodes();
         let own = nodes.iter().find(|node| node.id == self.config.local.node);
-        // Others may have been copied again since the start.
+        // Some files that could not be opened may have been copied again since the start.
         let is_open = |file: &str| {
             let volume = file.split('-').next().and_then(|id| VolumeId::from_raw(id.parse().ok()?).ok());
             volume.is_some_and(|volume| self.volumes.role(volume).is_some())
@@ -253,7 +254,7 @@ pub(crate) fn fid_prefix(volume: VolumeId, needle: NeedleKey) -> String {
 }
 
 impl Replication {
-    /// How far the nodes of this datacenter have read their volumes again, and what is damaged.
+    /// How far the nodes of this datacenter have verified their volumes, and what is damaged.
     pub async fn verification(&self) -> VerificationListing {
         self.ask_for_verification(None).await
     }

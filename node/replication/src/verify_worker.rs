@@ -1,11 +1,11 @@
 //! Reads the volumes on this node again, within `timing.verify_days`, and repairs what is damaged.
 //!
-//! `VerifyRound` says what is read next; `VolumeCheck` reads it. Damage is repaired at once: replicas from other
-//! replicas and from mirrors, mirrors from their source and from other mirrors. What no copy has is listed with its
-//! object, and tried again.
+//! `VerifyRound` selects what is read next; `VolumeCheck` reads it. Damage is repaired at once: replicas from other
+//! replicas and from mirrors, mirrors from their source and from other mirrors. Damage that no copy can repair is
+//! listed with its object, and retried.
 //!
-//! Invariants: the worker rests for `REST_FACTOR` times as long as each read took, so that a disk that is busy for
-//! clients is left to them; its position is stored, so that a restart continues.
+//! Invariants: the worker sleeps for `REST_FACTOR` times as long as each read took, so that clients have priority on a
+//! busy disk; its position is stored, so that a restart continues.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,16 +24,16 @@ use crate::driver::{Inner, Replication};
 use crate::mirror_repair::repair_mirror;
 use crate::verification::{VerificationRun, fid_prefix};
 
-/// The longest time between two looks at what is due, and at damage that reads have found.
+/// The longest time between two checks for due work and for damage that reads have found.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Bytes that are read in one step.
 const STEP_SIZE: u64 = 4 << 20;
-/// How much longer than a read the rest behind it is; a requested verification rests less.
+/// The pause after a read, as a multiple of the read's duration. A requested verification pauses less.
 const REST_FACTOR: u32 = 4;
 const REST_FACTOR_REQUESTED: u32 = 1;
 /// The position is stored this often. What was read since then is read again after a restart.
 const STORE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long damage that no copy could repair is left alone.
+/// How long damage that no copy could repair waits before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Most damaged ranges of a volume that are logged one by one.
 const RANGES_LOGGED_MAX: usize = 100;
@@ -43,13 +43,13 @@ const ROUND_VERSION: u8 = 1;
 /// Settings of the worker.
 #[derive(Debug, Clone)]
 pub struct VerifyConfig {
-    /// The file with its position.
+    /// The file that stores the worker's position.
     pub file: PathBuf,
     /// All data is read again within this time.
     pub period: Duration,
 }
 
-/// What is stored: when the round began, the volume and the offset, and the begin and the end of the round before.
+/// What is stored: when the round began, the volume and the offset, and the start and end of the previous round.
 type StoredRound = (u64, Option<(u32, u64)>, Option<(u64, u64)>);
 
 fn encode_round(round: &VerifyRound) -> Vec<u8> {
@@ -164,8 +164,8 @@ impl Worker {
         }
     }
 
-    /// Reads the next bytes of a volume. Returns up to where it is verified, `u64::MAX` at its end, and how many
-    /// damaged ranges and files were found.
+    /// Reads the next bytes of a volume. Returns the offset up to which it is verified, `u64::MAX` at its end, and how
+    /// many damaged ranges and files were found.
     async fn step(&mut self, volume: VolumeId, offset: u64) -> (u64, u64) {
         match self.try_step(volume, offset).await {
             Ok(done) => done,
@@ -205,7 +205,7 @@ impl Worker {
         Ok((reached, damaged + restored))
     }
 
-    /// Brings back the deleted file of a volume. Returns where its verification continues.
+    /// Restores the deleted file of a volume. Returns where its verification continues.
     async fn restore_file(&mut self, volume: VolumeId) -> u64 {
         self.check = None;
         let restored = self.inner.volumes.restore_file(volume).await;
@@ -232,7 +232,7 @@ impl Worker {
         u64::MAX
     }
 
-    /// Repairs what is known to be damaged: by reads, by the start, or by an earlier verification.
+    /// Repairs the damage that was found by reads, at startup, or by an earlier verification.
     async fn repair_all(&mut self) {
         let deleted = self.inner.verification.shared.lock().deleted_files.clone();
         for volume in deleted {
@@ -279,7 +279,8 @@ impl Worker {
         }
     }
 
-    /// Logs damage that no copy could repair, with the objects that it belongs to, and makes the list of it durable.
+    /// Logs damage that no copy could repair, with the objects that it belongs to, and makes the list of damage
+    /// durable.
     async fn report(&self, volume: VolumeId, damaged: &[DamagedRange]) {
         if let Err(error) = self.inner.volumes.record_damage(volume).await {
             tracing::warn!(%volume, %error, "a restart will not know of the damage in this volume");

@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub struct WaitRequest {
     /// `now`, or a session's token.
     pub until: String,
-    /// Names of the datacenters that must have it.
+    /// Names of the datacenters that must have the writes.
     pub destinations: Vec<String>,
     /// Names of the origins; empty for all members.
     #[serde(default)]
@@ -112,7 +112,7 @@ impl Replication {
         let bad = |reason| ReplicationError::BadUntil { text: text.to_owned(), reason };
         let seen = CausalToken::from_text(text).map_err(|error| bad(error.to_string()))?;
         let members = self.members();
-        // What any survivor had of a datacenter that is gone is everywhere, and the rest never comes.
+        // Everything that any survivor had from a departed datacenter is everywhere, and the rest will never arrive.
         let is_gone = |origin: DatacenterId| {
             origin.get() == FALL_BACK_DATACENTER || self.inner.departures.adopted.contains(origin)
         };

@@ -1,5 +1,5 @@
-//! Delays the response to a write that another datacenter has handled until this one has applied it, so that the client
-//! reads its own writes here (read-your-write-anywhere).
+//! Delays the response to a write that another datacenter has handled, until this datacenter has applied the write, so
+//! that the client reads its own writes here (read-your-write-anywhere).
 //!
 //! Invariants: an entry counts once this node's replica of its partition has applied it, or the leader's if there is
 //! none here: later reads in this datacenter see it (promise 2). No response waits longer than `session_wait`, nor for

@@ -61,16 +61,16 @@ pub trait NodeView: Send + Sync + 'static {
     async fn status(&self) -> Value;
     /// The versions of the cluster's secrets, and which nodes have them.
     async fn secrets(&self) -> SecretsListing;
-    /// Takes one step of a rotation. The report is sealed under the secret key of the administrator who sent the
+    /// Performs one step of a rotation. The report is sealed under the secret key of the administrator who sent the
     /// request.
     ///
     /// # Errors
-    /// Why it is refused, in words.
+    /// A message that explains why the step is refused.
     async fn change_secrets(&self, step: SecretsStep, signed_with: &SecretKey) -> Result<SealedReport, String>;
-    /// The event rules of all buckets, with what this datacenter has not delivered yet.
+    /// The event rules of all buckets, with the events that this datacenter has not delivered yet.
     ///
     /// # Errors
-    /// Why they can't be read now.
+    /// Why the rules can't be read now.
     async fn events(&self) -> Result<Value, String>;
     /// Whether a user may do something, and why.
     ///
@@ -88,9 +88,9 @@ pub(crate) struct AdminState {
     pub objects: Objects,
     pub keys: Arc<dyn AdminKeys>,
     pub verifier: Arc<Verifier>,
-    /// Places for requests that are not authenticated yet.
+    /// Slots for requests that are not authenticated yet.
     pub unauthenticated: Arc<Places>,
-    /// The recent past of replication.
+    /// The recent history of replication.
     pub history: Arc<History>,
     pub imports: Arc<Imports>,
 }
@@ -167,12 +167,12 @@ pub(crate) async fn drain(State(state): State<AdminState>, body: Bytes) -> Respo
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Removal {
-    /// It is lost for good.
+    /// The node is permanently lost.
     #[default]
     Lost,
     /// Its data moves to other nodes first.
     Leave,
-    /// It leaves no more.
+    /// Cancels the removal of a node that is leaving.
     Cancel,
 }
 
@@ -184,7 +184,7 @@ pub struct RemoveRequest {
     pub node: String,
     #[serde(default)]
     pub removal: Removal,
-    /// Only says what would move.
+    /// Only reports what would move.
     #[serde(default)]
     pub dry_run: bool,
 }
@@ -376,7 +376,7 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
 }
 
 /// Reads the body of a request whose signature can be verified only when the body is complete. Until then the request
-/// occupies one of a few places.
+/// occupies one of a few slots.
 async fn unverified(places: &Arc<Places>, body: Body) -> Result<Bytes, Box<Response>> {
     let slow_down = || Box::new(TooMany.response());
     let (place, eviction) = places.enter().ok_or_else(slow_down)?;

@@ -50,7 +50,7 @@ pub struct BucketInfo {
     pub max_loss: Option<LossBudgetInfo>,
 }
 
-/// How much of a bucket's newest writes may be lost with the datacenter that took them.
+/// How much of a bucket's newest writes may be lost with the datacenter that accepted them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LossBudgetInfo {

@@ -1,7 +1,8 @@
 //! The access key of a request to the REST port. It is known once the signature is verified; the request then counts
 //! towards the limit of that key. It is stored in the request's extensions, and written to the access log.
 //!
-//! Invariant: a request takes one place, after its signature was verified, and releases it when the response body ends.
+//! Invariant: a request acquires one slot after its signature was verified, and releases it when the response body
+//! ends.
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
@@ -44,8 +45,8 @@ impl Caller {
         Self(Arc::new(Known { limits: Arc::clone(limits), place: OnceLock::new() }))
     }
 
-    /// Records the access key of a verified request, and takes a place for it. Only administrators sign requests to
-    /// this port.
+    /// Records the access key of a verified request, and acquires a slot for the request. Only administrators sign
+    /// requests to this port.
     ///
     /// # Errors
     /// `TooMany`.

@@ -1,4 +1,4 @@
-//! The comparison of datacenters, and what has not arrived in one of them, in the admin interface.
+//! Admin endpoints for comparing datacenters, and for listing the writes that a datacenter has not received.
 
 use axum::Json;
 use axum::Router;

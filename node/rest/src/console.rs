@@ -32,7 +32,7 @@ pub type S3Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>
 pub type S3Handler =
     Arc<dyn Fn(Request<RequestBody>, Peer) -> BoxFuture<'static, Option<http::Response<S3Body>>> + Send + Sync>;
 
-/// Below this path the S3 gateway responds.
+/// The S3 gateway is served below this path.
 const S3_PREFIX: &str = "/ui/s3";
 
 /// What the pages may load and do: nothing from other origins, no inline scripts, no markup from text, no frames.
@@ -61,7 +61,7 @@ macro_rules! assets {
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The first one is the page itself.
+/// The first asset is the page itself.
 static ASSETS: [Asset; 15] = assets! {
     "index.html": "text/html; charset=utf-8",
     "style.css": "text/css; charset=utf-8",
@@ -98,7 +98,7 @@ impl Asset {
     fn response(&self) -> Response {
         let headers = [
             (header::CONTENT_TYPE, self.media_type),
-            // After an upgrade of the node, the pages must fit to its interface.
+            // After an upgrade of the node, the pages must match its interface.
             (header::CACHE_CONTROL, "no-cache"),
             (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -116,7 +116,7 @@ pub(crate) async fn respond_to_s3(s3: &S3Handler, request: Request<RequestBody>,
     }
 }
 
-/// The address for the S3 gateway, if a request is for it: the same without the prefix of the path.
+/// The URI for the S3 gateway, if the request is for S3: the request's URI without the path prefix.
 pub(crate) fn uri_for_s3(uri: &Uri) -> Option<Uri> {
     let rest = uri.path_and_query()?.as_str().strip_prefix(S3_PREFIX).filter(|rest| rest.starts_with('/'))?;
     let mut parts = uri.clone().into_parts();

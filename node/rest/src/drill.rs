@@ -1,4 +1,4 @@
-//! What `meridian drill` requests of each datacenter.
+//! The requests that `meridian drill` sends to each datacenter.
 //!
 //! ```text
 //! POST /admin/v1/drill/links       {"for_ms": 15000}: closes the links to other datacenters; 0 opens them

@@ -1,9 +1,10 @@
-//! The recent past of replication for the plots of the console: the last hour finely, the last week coarsely.
+//! The recent history of replication for the console's plots: the last hour at a fine resolution, and the last week at
+//! a coarse one.
 //!
-//! It is kept in memory and begins again with the process; Prometheus keeps it longer (docs/monitoring).
+//! The history is kept in memory and is lost when the process restarts. Prometheus keeps it longer (docs/monitoring).
 //!
-//! Invariants: the memory is bounded by `LINKS_MAX` and the lengths of both series; a coarse point is the worst state of
-//! its interval, so that a short outage stays visible.
+//! Invariants: the memory is bounded by `LINKS_MAX` and the lengths of both series; a coarse point is the worst state
+//! of its interval, so that a short outage stays visible.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -30,8 +31,8 @@ struct Series {
     points_max: usize,
 }
 
-/// The state of a link at one time: Unix time in milliseconds, how far the destination was behind (`None`: unknown), and
-/// the bytes that it was missing. As an array in JSON.
+/// The state of a link at one time: Unix time in milliseconds, how far the destination was behind (`None`: unknown),
+/// and the bytes that it was missing. As an array in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 struct Point(u64, Option<u64>, u64);
 
@@ -41,7 +42,7 @@ struct LinkHistory {
     coarse: VecDeque<Point>,
 }
 
-/// The past of all links, by origin and destination.
+/// The history of all links, by origin and destination.
 #[derive(Debug, Default)]
 pub(crate) struct History(Mutex<BTreeMap<(String, String), LinkHistory>>);
 

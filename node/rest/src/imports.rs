@@ -1,4 +1,4 @@
-//! What `meridian import` requests.
+//! The admin endpoints for `meridian import`.
 //!
 //! ```text
 //! GET  /admin/v1/imports           all imports with their buckets

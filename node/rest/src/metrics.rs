@@ -109,7 +109,7 @@ pub struct NodeMetrics {
     /// Handles by gateway and status, then by operation (about a hundred). A lookup in the recorder takes as long as
     /// the rest of a small request.
     requests: RwLock<HashMap<(RequestKind, u16), HashMap<String, RequestMetrics>>>,
-    /// The gauges whose series come and go, as text. The recorder keeps every series for ever.
+    /// The gauges whose series can disappear, as text. The recorder would keep every series forever.
     replaced: Mutex<BTreeMap<&'static str, String>>,
 }
 

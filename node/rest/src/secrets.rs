@@ -1,4 +1,4 @@
-//! The rotation of the cluster's secrets: `meridian secrets` takes the steps, and the node carries them out on all
+//! The rotation of the cluster's secrets. `meridian secrets` requests each step, and this node performs it on all
 //! nodes.
 //!
 //! Invariants: no secret is part of a listing; the response to a step may contain secrets, and is sealed for the
@@ -28,7 +28,8 @@ pub enum SecretKind {
     Admin,
 }
 
-/// What there is. Field names are part of the API. Versions are 8 hex digits.
+/// The versions of the secrets and their state on the nodes. Field names are part of the API. Versions are 8 hex
+/// digits.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SecretsListing {
     pub versions: Vec<VersionListing>,
@@ -46,9 +47,9 @@ pub struct VersionListing {
     pub created_unix_ms: Option<u64>,
     pub used_since_unix_ms: Option<u64>,
     pub ends_unix_ms: Option<u64>,
-    /// Nodes that do not have it, or do not respond.
+    /// Nodes that do not have this version, or do not respond.
     pub missing: Vec<String>,
-    /// Nodes that do not know yet that it is in use.
+    /// Nodes that do not know yet that this version is in use.
     pub unused_by: Vec<String>,
 }
 
@@ -57,7 +58,7 @@ pub struct VersionListing {
 pub struct NodeSecrets {
     pub node: String,
     pub datacenter: String,
-    /// Why it does not respond, or can't store what it is sent.
+    /// Why the node does not respond, or can't store the secrets that it receives.
     pub problem: Option<String>,
     pub certificate_expires_unix_ms: Option<u64>,
 }
@@ -74,18 +75,18 @@ pub struct NodePlace {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum SecretsStep {
-    /// Makes a new version and sends it to all nodes. A version that is not in use yet is continued, except for the
+    /// Creates a new version and sends it to all nodes. A version that is not in use yet is continued, except for the
     /// administrator's keys.
     Create { kind: SecretKind },
     /// Uses a version from now on. With `others_end_after_ms`, older ones end after that time.
     Use { kind: SecretKind, version: String, others_end_after_ms: Option<u64> },
-    /// Makes keys for the next certificates of some nodes.
+    /// Creates keys for the next certificates of some nodes.
     NextKeys { nodes: Vec<NodePlace> },
     /// Replaces the authorities that some nodes trust, and their certificates where there is one.
     Install { authorities_pem: String, certificates: Vec<NewCertificate> },
     /// Removes the oldest version of the cluster key, if nothing in any datacenter is sealed under it. Repeat the step
-    /// until the report names the version or what is left. `end_sessions`: without waiting for the temporary
-    /// credentials that were made under it.
+    /// until the report names the removed version or the data that is still sealed under it. `end_sessions`: do not
+    /// wait until the temporary credentials that were issued under the version expire.
     Retire { end_sessions: bool },
 }
 
@@ -103,18 +104,18 @@ pub struct NewCertificate {
 pub struct StepReport {
     /// The version that was created or continued.
     pub version: Option<String>,
-    /// Access key and secret key, if it is one of the administrator.
+    /// Access key and secret key, if the version is one of the administrator's keys.
     pub admin: Option<(String, String)>,
     /// Public keys in hex digits.
     pub keys: Vec<(NodePlace, String)>,
     /// The nodes where the step failed, and why.
     pub problems: Vec<(NodePlace, String)>,
-    /// What is sealed under the version that is to be retired, by datacenter.
+    /// The data that is sealed under the version that is to be retired, by datacenter.
     #[serde(default)]
     pub sealed: BTreeMap<String, SealedTexts>,
 }
 
-/// What a datacenter has that is sealed under one version of the cluster key, as far as it was searched.
+/// The data in a datacenter that is sealed under one version of the cluster key, as far as it was searched.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedTexts {
     pub partitions: u16,
@@ -134,7 +135,7 @@ impl SealedTexts {
         self.partitions_searched >= self.partitions
     }
 
-    /// Whether it is known that there is nothing.
+    /// Whether it is known that nothing is sealed under the version.
     pub fn is_clear(&self) -> bool {
         self.is_searched() && (self.objects, self.superseded, self.access_keys) == (0, 0, 0)
     }

@@ -73,7 +73,7 @@ pub struct RestConfig {
     pub access: Option<Arc<AccessLog>>,
     /// Limits how many requests of one access key run at the same time.
     pub key_limits: Arc<KeyLimits>,
-    /// Places for requests that are not authenticated yet.
+    /// Slots for requests that are not authenticated yet.
     pub unauthenticated: Arc<Places>,
     pub blob_auth: BlobAuth,
     /// The S3 gateway for the console.

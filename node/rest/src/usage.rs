@@ -3,7 +3,8 @@
 use meridian_object::{Objects, Quota, Usage, UsageReport};
 use serde::{Deserialize, Serialize};
 
-/// What a bucket or all buckets of a user store in the datacenter that responds; field names are part of the interface.
+/// The usage of a bucket, or of all buckets of a user, in the responding datacenter. Field names are part of the
+/// interface.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageInfo {
     /// Objects that are listed, and their bytes.
@@ -38,7 +39,7 @@ impl UsageInfo {
     }
 }
 
-/// The most that a bucket or all buckets of a user may store; `None`: any number.
+/// The most that a bucket or all buckets of a user may store; `None`: no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct QuotaInfo {

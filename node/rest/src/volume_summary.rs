@@ -1,7 +1,7 @@
 //! The volumes of a datacenter in numbers, for the console: a full list of 10,000 volumes has megabytes.
 //!
-//! `GET /admin/v1/volumes/summary`. Invariant: the response has a bounded length; `incomplete_count` counts also what
-//! is not listed.
+//! `GET /admin/v1/volumes/summary`. Invariant: the response has a bounded length; `incomplete_count` also counts the
+//! volumes that are not listed.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ struct VolumeSummary {
     states: BTreeMap<String, u64>,
     /// What the copies in each datacenter contain.
     datacenters: BTreeMap<String, CopiesSummary>,
-    /// Volumes of which a copy is missing or can't be reached now: all, and the first ones.
+    /// Volumes with a copy that is missing or unreachable: their total number, and a list of the first ones.
     incomplete_count: u64,
     incomplete: Vec<VolumeListing>,
 }

@@ -5,11 +5,11 @@
 //! /dav/BUCKET/PATH      files and folders                       Basic: access key and secret key, as user and password
 //! ```
 //!
-//! `dav-server` speaks the protocol. Each request becomes S3 requests that are signed with the user's keys and handled
-//! by the S3 gateway of this node (`transport`), so that users and policies mean the same as in S3 (ADR 0212).
+//! `dav-server` implements the protocol. Each request becomes S3 requests that are signed with the user's keys and
+//! handled by the S3 gateway of this node (`transport`), so that users and policies mean the same as in S3 (ADR 0212).
 //!
-//! Invariants: a secret key is only accepted over a connection that nobody can listen to; a PUT replaces a file when
-//! its whole body has arrived, or not at all; locks are those of this node.
+//! Invariants: a secret key is only accepted over a connection that is safe from eavesdropping; a PUT replaces a file
+//! when its whole body has arrived, or not at all; locks are those of this node.
 
 mod file_system;
 mod locks;
@@ -54,7 +54,7 @@ const CACHE_BYTES: u64 = 64 << 20;
 const READ_SIZE: usize = 256 << 10;
 /// How long a request is repeated inside the node: clients have short deadlines.
 const RETRY_FOR: Duration = Duration::from_secs(10);
-/// How long keys are known to be right.
+/// How long a successful check of a key pair is cached.
 const KNOWN_FOR: Duration = Duration::from_secs(60);
 const KNOWN_MAX: usize = 4096;
 
@@ -99,7 +99,7 @@ async fn respond(State(state): State<DavState>, request: Request) -> Response {
     let client = Client::new(transport, credentials, Arc::new(GatewayClock(state.objects.clone())), RETRY_FOR);
     if !state.is_known(&name) {
         match client.buckets().await {
-            // A policy may forbid to list the buckets; the keys are right then.
+            // A policy may forbid listing the buckets. The keys are still valid in that case.
             Ok(_) => state.note(name),
             Err(FileError::Denied(reason)) if !is_wrong_key(&reason) => state.note(name),
             Err(FileError::Denied(_)) => return unauthorized(),

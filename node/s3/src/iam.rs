@@ -70,7 +70,7 @@ impl Iam {
         Self { objects, credentials, guard, keys, iam: Verifier::new("iam"), sts: Verifier::new("sts") }
     }
 
-    /// Whether a request is one of theirs: S3 has no form that is posted to `/`.
+    /// Whether a request is for IAM or STS. S3 itself has no form that is posted to `/`.
     pub fn is_query(parts: &Parts) -> bool {
         if parts.method != Method::POST || parts.uri.path() != "/" {
             return false;
@@ -118,7 +118,7 @@ impl Iam {
         let principal = Arc::new(self.authenticate(parts, body, &claim).await?);
         context.set_principal(Arc::clone(&principal));
         if !context.take_place(&self.keys, claim.access_key(), principal.is_admin()) {
-            return Err(IamError::new("Throttling", 400, "Rate exceeded")); // as IAM has it
+            return Err(IamError::new("Throttling", 400, "Rate exceeded")); // as in IAM
         }
         let Some(action) = ACTIONS.iter().find(|action| **action == name) else {
             return match KNOWN_ELSEWHERE.contains(&name.as_str()) {
@@ -198,7 +198,7 @@ fn signature_error(failure: VerifyError) -> IamError {
     }
 }
 
-/// What is offered.
+/// The supported actions.
 const ACTIONS: [&str; 78] = [
     "AddUserToGroup",
     "AssumeRole",

@@ -4,11 +4,11 @@
 //!
 //! It does not use volumes, partitions or raft directly.
 //!
-//! Modules, of which each uses only those before it: `protocol`, `auth`, `object`, `bucket`, `iam`, `server`.
+//! Each module uses only those before it in this list: `protocol`, `auth`, `object`, `bucket`, `iam`, `server`.
 //!
 //! The path of a request: `meridian-http-listener` (connections, TLS, framing) → `server::respond` (ids, access log,
 //! panics) → `server::admission` (checks head and body, and finds the operation) → `auth::authentication` (verifies the
-//! signature) → `auth::access` (decides whether the sender may) → `server::codec` (s3s reads the parameters) or
+//! signature) → `auth::access` (authorises the request) → `server::codec` (s3s reads the parameters) or
 //! `object::plain` (most GETs and PUTs) → an operation in `object` or `bucket` → `meridian-object`.
 //!
 //! Invariants: no request acts before its signature is verified; memory per request and for the whole gateway is

@@ -70,7 +70,7 @@ pub async fn serve(
     serve_with(config, operations, Access::Guarded(guard), Some(store), listener, shutdown).await
 }
 
-/// `serve` for any implementation of the operations. Those of tests have no store.
+/// `serve` for any implementation of the operations. Test implementations have no store.
 pub(crate) async fn serve_with(
     config: S3Config,
     operations: impl S3,

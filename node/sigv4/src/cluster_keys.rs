@@ -1,4 +1,4 @@
-//! The versions of the cluster's key. New texts are sealed under the one in use; every text names the version that
+//! The versions of the cluster's key. New texts are sealed under the version in use. Every text names the version that
 //! opens it, so that older ones stay readable.
 //!
 //! Version 0 is the key that the cluster was created with. Others have random numbers, so that two datacenters never
@@ -23,7 +23,8 @@ pub struct KeyVersion {
     pub version: u32,
     pub key: ClusterKey,
     /// When a later version came into use, in milliseconds since the Unix epoch; `None` for the one in use, and for one
-    /// that is not used yet. Texts that are valid for a limited time only are refused when that time has passed since.
+    /// that is not used yet. A text with a limited lifetime is refused once that lifetime has passed since the
+    /// replacement.
     pub replaced_unix_ms: Option<u64>,
 }
 
@@ -47,7 +48,7 @@ pub struct ClusterKeys(Arc<Shared>);
 
 struct Shared {
     versions: RwLock<Arc<Versions>>,
-    /// Whether this node has not reached another one lately.
+    /// Whether this node has not reached another node recently.
     may_be_outdated: AtomicBool,
 }
 
@@ -76,7 +77,7 @@ impl From<ClusterKey> for ClusterKeys {
 }
 
 impl ClusterKeys {
-    /// From now on there are these versions, and `in_use` seals.
+    /// Replaces all versions. From now on, new texts are sealed under `in_use`.
     pub fn replace(
         &self,
         in_use: KeyVersion,
@@ -90,7 +91,7 @@ impl ClusterKeys {
     }
 
     /// Whether there may be a version in use that this node does not know, because it has not reached another node
-    /// lately: it can't tell a fid of that version from one that was never assigned.
+    /// recently. The node then can't distinguish a fid of that version from one that was never assigned.
     pub fn may_be_outdated(&self) -> bool {
         self.0.may_be_outdated.load(Ordering::Relaxed)
     }

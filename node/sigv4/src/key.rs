@@ -35,7 +35,7 @@ impl SecretKey {
         &self.0
     }
 
-    /// A key that only those can make who know the secret. It seals secrets in responses to an administrator.
+    /// A key that can be derived only with the secret. It seals secrets in responses to an administrator.
     pub fn sealer(&self) -> ClusterKey {
         let digest = digest::digest(&digest::SHA256, self.0.as_bytes());
         ClusterKey::new(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))

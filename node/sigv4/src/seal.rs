@@ -7,9 +7,9 @@
 //! ```
 //!
 //! The first form is for the key that the cluster was created with, the second one for later versions (`ClusterKeys`).
-//! The key of a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the additional data are all before
-//! the nonce, and the context, so that bytes sealed for one purpose and context open for no other. The caller provides
-//! random nonces.
+//! The key of a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the additional data are the bytes
+//! before the nonce and the context, so that bytes sealed for one purpose and context open for no other. The caller
+//! provides random nonces.
 //!
 //! Invariants: nothing of a sealed text is returned unless all of it is authentic; keys are never shown by `Debug`.
 
@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 /// Length of the caller's nonce, in bytes. It must be random.
 pub const NONCE_LENGTH: usize = 12;
 const VERSION: u8 = 1;
-/// Names the version of its key.
+/// The form that names the version of its key.
 const VERSION_WITH_KEY: u8 = 2;
 const KEY_VERSION_LENGTH: usize = 4;
 const KEY_LENGTH: usize = 32;
@@ -123,7 +123,7 @@ impl ClusterKey {
         self.seal_as(0, purpose, context, plain, nonce)
     }
 
-    /// `seal` in a text that names `version` as that of the key.
+    /// Like `seal`, but the sealed text names `version` as the version of the key.
     pub fn seal_as(
         &self,
         version: u32,
@@ -176,7 +176,7 @@ impl ClusterKey {
     }
 }
 
-/// What remains of a retired cluster key, because clients store fids for ever.
+/// The part of a retired cluster key that is kept, because clients store fids forever.
 #[derive(Clone)]
 pub struct BlobIdKey(Zeroizing<[u8; KEY_LENGTH]>);
 
@@ -198,7 +198,7 @@ impl BlobIdKey {
         hex::encode(*self.0)
     }
 
-    /// The same one as `ClusterKey::deriver` returns for `Purpose::BlobCookie`.
+    /// The same deriver that `ClusterKey::deriver` returns for `Purpose::BlobCookie`.
     pub fn deriver(&self) -> Deriver {
         Deriver(hmac::Key::new(hmac::HMAC_SHA256, &*self.0))
     }

@@ -1,7 +1,7 @@
 //! Signature Version 2, which boto3 still creates for presigned URLs and browser forms when its client has no region:
 //! HMAC-SHA1 over the method, three headers, every `x-amz-*` header and the resource.
 //!
-//! As defined by S3, it covers neither the host nor the body, nor a parameter that is no sub-resource, such as
+//! As defined by S3, it covers neither the host nor the body, nor a parameter that is not a sub-resource, such as
 //! `prefix`.
 //!
 //! Invariants: every `x-amz-*` header and every sub-resource is signed, so that none can be added, removed or changed;

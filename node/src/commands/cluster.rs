@@ -19,7 +19,7 @@ use crate::server::{ProcessMemory, RunningNode};
 use crate::signals::StopSignals;
 use crate::tls_client::read_ca;
 
-/// From so many days before certificates expire, `status` warns.
+/// `status` warns this many days before certificates expire.
 const EXPIRY_WARNING_DAYS: u64 = 30;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 

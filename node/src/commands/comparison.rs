@@ -1,4 +1,5 @@
-//! `meridian replication verify` and `backlog`: whether datacenters are equal, and what has not arrived in one.
+//! `meridian replication verify` and `backlog`: whether datacenters are equal, and which writes a datacenter has not
+//! received.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -78,7 +79,7 @@ fn runs(listing: &ComparisonListing) -> impl Iterator<Item = &ComparisonRun> {
     listing.nodes.iter().filter_map(|node| node.run.as_ref())
 }
 
-/// Whether the requested reading of all volumes goes on.
+/// Whether the requested verification of all volumes is still running.
 fn is_reading(listing: &VerificationListing) -> bool {
     listing.nodes.iter().flat_map(|node| &node.runs).any(|run| run.volume.is_none() && !run.ended)
 }

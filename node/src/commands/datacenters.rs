@@ -18,7 +18,8 @@ use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::new_datacenter::{ClusterFiles, DatacenterPlan};
 use crate::output::{remark, say, say_json, table};
 
-/// How often the command looks whether all datacenters know the new one, and how often it says for which it waits.
+/// How often the command checks whether all datacenters know the new one, and how often it prints which ones it waits
+/// for.
 const AGREED_POLL: Duration = Duration::from_millis(500);
 const REMARK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -70,7 +71,7 @@ fn copied(copy: &FullCopyProgress) -> String {
     format!("{partitions_done} of {partitions} partitions copied, {rows} rows, {bytes}{left}{waits}")
 }
 
-/// What `--json` prints of a datacenter that was or would be added.
+/// The `--json` output for a datacenter that was or would be added.
 #[derive(Serialize)]
 struct Addition {
     name: String,
@@ -114,8 +115,9 @@ fn plan(args: &AddDatacenterArgs) -> DatacenterPlan {
     }
 }
 
-/// Returns when every datacenter has committed the new one under its id. Two commands at once in datacenters that can't
-/// reach each other may get one id; the later row wins everywhere, and only its command goes on (ids-issued-once).
+/// Returns when every datacenter has committed the new one under its id. Two concurrent commands in datacenters that
+/// can't reach each other may get the same id. The later row wins everywhere, and only its command continues
+/// (ids-issued-once).
 async fn wait_until_known(
     client: &AdminClient,
     entry: &DatacenterEntry,

@@ -1,11 +1,10 @@
 //! `meridian drill`: cuts a datacenter off for a while, measures what happens, and writes a report.
 //!
-//! The command calls every datacenter at its REST port, as the ready file names them. It closes the links of the lost
-//! one through that datacenter itself, as a lease that it renews: if the command dies, the links open again after
-//! `LEASE_MS`.
+//! The command calls every datacenter at the REST port that the ready file lists. It makes the lost datacenter close
+//! its own links, under a lease that the command renews. If the command dies, the links open again after `LEASE_MS`.
 //!
-//! Invariants: the links are opened again however the drill ends; what would have been lost is determined while they
-//! are closed, from what the survivors have then.
+//! Invariants: the links are opened again however the drill ends; the writes that would have been lost are determined
+//! while the links are closed, from the data that the survivors have at that time.
 
 mod forecast;
 mod losses;
@@ -38,7 +37,7 @@ use crate::client::{AdminClient, CALL_DEADLINE, UsageError, find_ready};
 use crate::output::{in_words, remark, say, say_json};
 use crate::signals::StopSignals;
 
-/// The links open by themselves so long after the last renewal.
+/// The links open automatically this long after the last renewal.
 const LEASE_MS: u32 = 15_000;
 /// The pause between two renewals.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,7 +49,7 @@ const SAMPLES_MAX: u32 = 3_600;
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
-/// A call that reads logs.
+/// Deadline of a call that reads logs.
 const LIST_DEADLINE: Duration = Duration::from_secs(120);
 /// The most partitions in one request: its body is limited.
 const PLACES_MAX: usize = 1_000;
@@ -65,7 +64,7 @@ struct Site {
 }
 
 impl Site {
-    /// What it has of the writes of `of`.
+    /// How much this datacenter has received of the writes of `of`.
     async fn position(&self, of: &str) -> Result<DrillPosition> {
         let path = format!("/admin/v1/drill/position?of={of}");
         self.client
@@ -221,7 +220,7 @@ impl Drill {
         self.lost.set_links(0, false).await.context("open the links")
     }
 
-    /// Everything that is known while the links are closed.
+    /// Takes all measurements while the links are closed.
     async fn measure<'s>(
         &'s self,
         cut: &LinksReport,
@@ -274,7 +273,7 @@ impl Drill {
         Ok(result)
     }
 
-    /// Extends the lease for ever. If that fails for long, the datacenter heals by itself, and the samples show it.
+    /// Renews the lease forever. If renewals keep failing, the links open automatically, and the samples show it.
     async fn keep_closed(&self) {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
@@ -294,7 +293,7 @@ impl Drill {
         }
     }
 
-    /// What the survivors do not have of the writes up to a stamp, and the end of each log there.
+    /// The writes up to a stamp that the survivors do not have, and the end of each log at that stamp.
     async fn losses(&self, through: u64) -> Result<(Losses, Vec<DrillPlace>)> {
         let positions = self.settled().await?;
         let saved = Saved::new(&positions);

@@ -1,4 +1,4 @@
-//! `meridian bucket events`: which changes of objects are sent to webhooks, and what waits.
+//! `meridian bucket events`: which changes of objects are sent to webhooks, and which events are pending.
 
 use std::process::ExitCode;
 
@@ -13,7 +13,7 @@ use crate::cli::{ConnectionArgs, EventsCommand};
 use crate::client::AdminClient;
 use crate::output::{Table, table};
 
-/// The events of a rule for which none were named.
+/// The default events of a rule.
 const EVENTS: [&str; 2] = ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"];
 
 pub async fn events(connection: &ConnectionArgs, command: EventsCommand) -> Result<ExitCode> {

@@ -27,7 +27,8 @@ use crate::output::{Table, remark, say, say_json, table};
 
 const PATH: &str = "/admin/v1/imports";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The nodes reach every bucket of the other store, and wait until all gateways know of the import.
+/// Deadline of a start. The nodes contact every bucket of the other store, and wait until all gateways know of the
+/// import.
 const START_DEADLINE: Duration = Duration::from_secs(120);
 
 pub async fn import(connection: &ConnectionArgs, command: ImportCommand) -> Result<ExitCode> {
@@ -86,7 +87,7 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
         write_back: args.write_back,
     };
     let mut left_out = Vec::new();
-    // Those of a repeated start have their settings, and clients may have changed them.
+    // On a repeated start the buckets already have their settings, and clients may have changed them.
     let reports: Vec<ImportReport> = client.get(PATH).await?;
     let known = reports.iter().filter(|report| report.name == args.name && report.state != ImportState::Finished);
     let known: Vec<&str> = known.flat_map(|report| &report.buckets).map(|bucket| bucket.bucket.as_str()).collect();
@@ -182,7 +183,7 @@ async fn cut_over(connection: &ConnectionArgs, name: &str, no_wait: bool, withou
     }
 }
 
-/// Tells a new reason why an import does not continue. It is tried again, so the command goes on.
+/// Prints a new reason why an import is blocked. The import retries, so the command continues.
 fn tell_problem(known: &mut String, report: &ImportReport) {
     let new = problem_of(report);
     if new != *known && !new.is_empty() {

@@ -61,7 +61,7 @@ pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> R
     Ok(ExitCode::SUCCESS)
 }
 
-/// The recorded losers, page by page up to the limit; standard error has a remark if there are more.
+/// The recorded losing writes, page by page up to the limit; standard error has a remark if there are more.
 pub async fn replication_conflicts(connection: &ConnectionArgs, args: &ConflictsArgs) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let mut filter = String::new();
@@ -113,7 +113,7 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes a write that lost the current object of BUCKET/KEY.
+/// Restores a write that lost a conflict as the current object of BUCKET/KEY.
 pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: String) -> Result<ExitCode> {
     let (bucket, key) = bucket_and_key(object)?;
     let request = RestoreRequest { bucket: bucket.to_owned(), key: key.to_owned(), id };

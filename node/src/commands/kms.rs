@@ -63,8 +63,8 @@ fn lists(connection: &ConnectionArgs, place: &KeyPlace) -> Result<Vec<PathBuf>> 
     files.iter().map(|file| Ok(NodeConfig::load(file)?.encryption.keys)).collect()
 }
 
-/// The directory of the cluster: it must be the one of the connection, because otherwise another cluster's keys would
-/// be changed.
+/// The directory of the cluster: it must belong to the cluster of the connection, because otherwise another cluster's
+/// keys would be changed.
 fn directory(connection: &ConnectionArgs, place: &KeyPlace) -> Result<PathBuf> {
     if let Some(directory) = &place.dir {
         return Ok(directory.clone());
@@ -96,7 +96,7 @@ fn known(lists: &[PathBuf], id: &str) -> Result<KeyEntry> {
     all_keys(lists)?.remove(id).with_context(|| format!("there is no key {id}; see `meridian kms list`"))
 }
 
-/// Changes a key in one list, which gets the key if only another list has it.
+/// Changes a key in one list. If only another list has the key, it is added to this list.
 fn set(list: &mut KeyList, id: &str, set: impl Fn(&mut KeyEntry)) -> Result<()> {
     list.add(id)?;
     set(list.entry(id).context("the key was just added")?);

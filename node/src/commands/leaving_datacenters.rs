@@ -1,7 +1,8 @@
 //! `meridian dc remove` and `dc forget`.
 //!
-//! Both end in the same steps: the others agree on what they have of the datacenter, list what is lost, replace it, and
-//! forget the datacenter. Each step can be repeated, so that an interrupted command is simply started again.
+//! Both commands end with the same steps. The other datacenters agree on which of the datacenter's data they have, list
+//! the lost writes, replace them, and forget the datacenter. Each step can be repeated, so an interrupted command can
+//! be started again.
 //!
 //! Invariant: nothing is replaced before the list of lost writes is on disk.
 
@@ -35,7 +36,7 @@ const MISSING_MAX: Duration = Duration::from_secs(30);
 /// One request that waits until the others have everything.
 const WAIT_STEP: Duration = Duration::from_secs(10);
 
-/// What `--json` prints at the end, and the last line of the list of lost writes.
+/// The final `--json` output, which is also the last line of the list of lost writes.
 #[derive(Debug, Serialize)]
 struct Departure {
     datacenter: String,
@@ -43,16 +44,16 @@ struct Departure {
     state: String,
     /// Writes whose bytes no other datacenter has completely; each is a line of the list.
     lost_writes: u64,
-    /// Of them, those whose keys have an older version again.
+    /// The lost writes whose keys were reverted to an older version.
     replaced_by_older: u64,
-    /// The others have every write that it acknowledged up to this time, in milliseconds since the Unix epoch. Later
-    /// ones that are not in the list may be lost too.
+    /// The other datacenters have every write that the datacenter acknowledged up to this time, in milliseconds since
+    /// the Unix epoch. Later writes that are not in the list may be lost too.
     known_until_ms: u64,
-    /// Later writes that it had reported and that no other datacenter has: a lower bound.
+    /// Later writes that the datacenter had reported and that no other datacenter has: a lower bound.
     unknown_writes: u64,
     /// Bytes of its volumes that only one other datacenter has, on one disk.
     bytes_on_one_disk: u64,
-    /// Buckets whose home it was: they take no writes until they get another one.
+    /// Buckets whose home was the datacenter. They accept no writes until they get another home.
     homes: Vec<String>,
     report: Option<PathBuf>,
 }
@@ -149,7 +150,7 @@ async fn wait_until_equal(client: &AdminClient, name: &str, others: &[String]) -
     }
 }
 
-/// Searches for lost writes while the datacenter can still stay: once it is given up, it can't return.
+/// Searches for lost writes while the removal can still be cancelled. Once the datacenter is given up, it can't return.
 async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()> {
     let until = Instant::now() + MISSING_MAX;
     loop {
@@ -175,7 +176,7 @@ async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()
 pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_beyond(connection, &args.names)?;
     if !args.dry_run {
-        // All at first: the others wait for each datacenter that was not given up.
+        // Give up all of them first, because the others wait for each datacenter that was not given up.
         for name in &args.names {
             let request = DepartureRequest { also_lost: args.names.clone(), ..DepartureRequest::of(name) };
             let _: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
@@ -226,7 +227,7 @@ async fn forget_one(client: &AdminClient, name: &str, args: &ForgetDatacenterArg
     Ok((departure, Vec::new()))
 }
 
-/// Declares the datacenter lost, and waits until the others agree on what any of them has of it.
+/// Declares the datacenter lost, and waits until the others agree on which of its data any of them has.
 async fn agree(client: &AdminClient, name: &str, progress: &mut Progress) -> Result<DepartureProgress> {
     let request = DepartureRequest::of(name);
     loop {
@@ -293,7 +294,7 @@ async fn list_into(
     Ok(listed)
 }
 
-/// Returns the keys of lost writes to older versions, until none is left.
+/// Reverts the keys of lost writes to older versions, until no lost write is left.
 async fn fall_back(client: &AdminClient, name: &str, lost: u64) -> Result<()> {
     let (mut replaced, mut printed) = (0, Instant::now());
     loop {
@@ -390,7 +391,7 @@ fn on_one_disk(departure: &Departure) -> Option<String> {
     (bytes > 0).then(text)
 }
 
-/// Prints what is waited for, from time to time, with an estimate if the bytes become fewer.
+/// Periodically prints what the command waits for, with a time estimate if the remaining bytes decrease.
 struct Progress {
     printed: Option<Instant>,
     /// The first number of bytes, and when it was reported.

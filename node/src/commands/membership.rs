@@ -18,17 +18,17 @@ use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::new_node::{ClusterDirectory, Place};
 use crate::output::{remark, say, say_json};
 
-/// How often a node that leaves is looked at.
+/// How often the state of a leaving node is polled.
 const LEAVING_POLL: Duration = Duration::from_secs(1);
 /// How often the progress is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the cluster may take to commit its map after a lost node was given up.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The feature level from which on a datacenter has a cluster map.
+/// The lowest feature level at which a datacenter has a cluster map.
 const MAP_LEVEL: u64 = 2;
 
-/// What `--json` prints of a node that was or would be added.
+/// The `--json` output for a node that was or would be added.
 #[derive(Serialize)]
 struct Addition {
     name: String,
@@ -36,7 +36,7 @@ struct Addition {
     /// None for a dry run.
     id: Option<u32>,
     config: Option<PathBuf>,
-    /// What moves to it until all nodes hold as much.
+    /// The bytes that move to the node until all nodes hold the same amount.
     bytes: u64,
     /// The node that it replaces.
     replaces: Option<RemovedNode>,
@@ -49,7 +49,7 @@ pub async fn add(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<Exit
     join(connection, args, (directory, &client), (&nodes[..], None)).await
 }
 
-/// Adds a node, in the place of one that was removed before if that is named.
+/// Adds a node. If a previously removed node is given, the new node takes its place.
 async fn join(
     connection: &ConnectionArgs,
     args: &NewNodeArgs,
@@ -69,7 +69,7 @@ async fn join(
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces: None })
 }
 
-/// Adds a node for one that is lost, or for one that then leaves.
+/// Adds a node to replace one that is lost, or one that leaves afterwards.
 pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Result<ExitCode> {
     let directory = open(connection, &args.new)?;
     let client = client(connection, &directory)?;
@@ -96,12 +96,13 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
         return report(connection, &Addition { name, datacenter, id: None, config: None, bytes, replaces });
     }
     check_free(&directory, &name)?;
-    // While a lost node counts as a member, the cluster waits for it with what all nodes must agree to.
+    // While a lost node counts as a member, it blocks every change that all nodes must agree to.
     let status: Value = client.get("/admin/v1/status").await?;
     let has_map = status["feature_level"].as_u64() >= Some(MAP_LEVEL);
     let removed = if is_lost && !has_map { Some(remove(false).await?) } else { None };
     let wait = if removed.is_some() { MAP_WAIT_MAX } else { Duration::ZERO };
-    // Else the new one comes first, so that what the old one held is copied there at once, and not elsewhere before.
+    // Otherwise the new node is added first, so that the old node's data is copied directly to it and not elsewhere
+    // first.
     let added = register(&client, &entry, wait).await?;
     let replaces = match removed {
         Some(removed) => Some(removed),
@@ -155,7 +156,7 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// What moves, in words.
+/// Describes the amount of data that moves.
 fn amount(node: &RemovedNode) -> String {
     let bytes = short_bytes(node.bytes + node.mirror_bytes);
     let time = short_duration(node.seconds.max(1) * 1000);
@@ -193,7 +194,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints what is left from time to time. The move goes on when this is interrupted.
+/// Periodically prints the remaining amount. The move continues if the command is interrupted.
 async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
     let mut printed = Instant::now();
     loop {
@@ -225,7 +226,7 @@ fn open(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<ClusterDirect
     ClusterDirectory::open(&path, &args.name, args.datacenter.as_deref())
 }
 
-/// Talks to the datacenter that the new node is for.
+/// A client for the datacenter of the new node.
 fn client(connection: &ConnectionArgs, directory: &ClusterDirectory) -> Result<AdminClient> {
     let ready_file = connection.ready_file.clone().or_else(|| Some(directory.ready_file()));
     AdminClient::connect_to(&ConnectionArgs { ready_file, ..connection.clone() }, directory.datacenter())

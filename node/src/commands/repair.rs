@@ -13,7 +13,7 @@ use crate::config::NodeConfig;
 use crate::output::{say, say_json, table};
 use crate::server::{self, RestartReport, RestartRequest};
 
-/// Less deleted data than this is always there.
+/// A smaller amount of deleted data is normal, and is not shown.
 const DELETED_BYTES_SHOWN_MIN: u64 = 1 << 20;
 
 /// Repair in the datacenter. Exit code 1 while copies are missing.
@@ -51,7 +51,7 @@ pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Res
     Ok(ExitCode::from(u8::from(is_short)))
 }
 
-/// Restarts a datacenter from the node whose configuration is given, or says what that would lose.
+/// Restarts a datacenter from the node whose configuration is given, or reports what that would lose.
 async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode> {
     let mut config = NodeConfig::load(&args.config)?;
     config.data = args.data.clone().unwrap_or(config.data);

@@ -11,7 +11,7 @@ use meridian_types::Timestamp;
 
 use crate::output::table;
 
-/// A log that lasts longer is no concern.
+/// A log that lasts longer than this is not a concern.
 const LOG_LASTS_MS_SHOWN: u64 = 30 * 24 * 60 * 60 * 1000;
 
 /// The whole screen, without a line break at its end.
@@ -213,8 +213,8 @@ fn totals(status: &ReplicationStatus) -> String {
     lines.join("\n")
 }
 
-/// The position that every datacenter has reached, bytes included; later deletions are kept for the one that is
-/// furthest behind.
+/// The position that every datacenter has reached, bytes included. Later deletions are kept for the datacenter that
+/// lags most.
 fn everywhere(lag: &[LagCell]) -> Option<String> {
     let last = lag.iter().max_by_key(|cell| cell.durable_ms.unwrap_or(u64::MAX))?;
     let Some(behind) = last.durable_ms else {
@@ -223,7 +223,7 @@ fn everywhere(lag: &[LagCell]) -> Option<String> {
     let through = time(Timestamp::from_raw(last.data).unix_ms(), "%H:%M:%S");
     let mut line = format!("Everywhere: all writes up to {through}, {} ago", short_duration(behind));
     if last.state != LagState::Ok {
-        // During a partition of the network both sides are equally late; the unreachable one is shown.
+        // During a network partition both sides lag equally. The unreachable side is shown.
         let silent = lag.iter().find(|cell| cell.stale && cell.state == LagState::Down).unwrap_or(last);
         line.push_str(&format!("; what was deleted since is kept for {}", silent.to));
     }
@@ -254,7 +254,7 @@ fn copy(row: &DatacenterStatus) -> Option<String> {
     Some(line)
 }
 
-/// What was deleted or overwritten and is still on disk, and why.
+/// Deleted or overwritten data that is still on disk, and why.
 fn reclaim(rows: &[DatacenterStatus]) -> Option<String> {
     let waiting = rows.iter().filter(|row| row.reclaim.rows > 0).map(|row| {
         let waiting = &row.reclaim;
@@ -281,7 +281,7 @@ fn compared(rows: &[DatacenterStatus], now_ms: u64) -> Option<String> {
     Some(format!("Compared with the others: {}", of_each.collect::<Vec<_>>().join(", ")))
 }
 
-/// How long a datacenter can be away before the log that is kept for it is too large.
+/// How long a datacenter can be unreachable before the log that is kept for it is too large.
 fn log_kept(rows: &[DatacenterStatus]) -> Option<String> {
     if rows.len() < 2 {
         return None;

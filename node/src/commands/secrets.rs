@@ -1,7 +1,7 @@
 //! `meridian secrets list` and `secrets rotate`.
 //!
 //! A new version is first sent to all nodes, and is used only when all of them have it (secrets-reach-all-first). The
-//! state of a rotation is on the nodes, so that the command can be interrupted at any time and given again.
+//! state of a rotation is on the nodes, so that the command can be interrupted at any time and run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use crate::secrets::REPORT_CONTEXT;
 
 /// The path of all requests.
 const PATH: &str = "/admin/v1/secrets";
-/// A step waits for nodes that do not respond.
+/// Deadline of a step, which may wait for nodes that do not respond.
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -108,7 +108,7 @@ impl Rotation<'_> {
         }
     }
 
-    /// What would hold the rotation up.
+    /// Shows what would block the rotation.
     fn plan(&self, listing: &SecretsListing) -> Result<ExitCode> {
         let without = self.without();
         let silent = listing.nodes.iter().filter(|node| node.problem.is_some());
@@ -123,7 +123,7 @@ impl Rotation<'_> {
         Ok(ExitCode::from(u8::from(!missing.is_empty())))
     }
 
-    /// Waits until no node is missing but for those of `--without`.
+    /// Waits until no node is missing except those in `--without`.
     async fn wait(&self, what: &str, missing: impl Fn(&SecretsListing) -> Vec<String>) -> Result<()> {
         let (begun, mut printed) = (Instant::now(), Instant::now());
         let wait = self.args.as_ref().map_or(Duration::ZERO, |args| args.wait);
@@ -150,7 +150,8 @@ impl Rotation<'_> {
         }
     }
 
-    /// Sends a new version to all nodes, and uses it when all have it. With `overlap` the others end after that time.
+    /// Sends a new version to all nodes, and uses it when all have it. With `overlap` the other versions end after that
+    /// time.
     async fn rotate(&mut self, kind: SecretKind, overlap: Option<Duration>) -> Result<()> {
         let created = self.step(&SecretsStep::Create { kind }).await?;
         let version = created.version.context("the node has named no version")?;
@@ -178,7 +179,8 @@ impl Rotation<'_> {
         self.step(&SecretsStep::Use { kind, version, others_end_after_ms: Some(0) }).await.map(drop)
     }
 
-    /// Removes the oldest cluster key once nothing is sealed under it. Says how far the search for such texts is.
+    /// Removes the oldest cluster key once nothing is sealed under it. Prints the progress of the search for sealed
+    /// data.
     async fn retire_cluster_key(&self, end_sessions: bool) -> Result<()> {
         let (begun, mut printed) = (Instant::now(), Instant::now());
         let wait = self.args.as_ref().map_or(Duration::ZERO, |args| args.wait);
@@ -325,7 +327,7 @@ fn sign(authority: &Authority, (place, public_key): (NodePlace, String), days: u
     Ok(NewCertificate { place, certificate_pem: Some(certificate) })
 }
 
-/// The directory `ca` of a cluster directory. While one CA replaces another, `ca.pem` has both, the present one first.
+/// The directory `ca` of a cluster directory. While one CA replaces another, `ca.pem` has both, the current one first.
 struct CaDirectory {
     path: PathBuf,
     cluster_name: String,
@@ -354,7 +356,7 @@ impl CaDirectory {
         Authority::load(&self.cluster_name, self.read("ca.pem")?, &self.read("ca.key")?)
     }
 
-    /// Makes the next CA, or continues with one that was made. Returns what nodes trust meanwhile.
+    /// Creates the next CA, or reuses one that was created earlier. Returns the CAs that nodes trust in the meantime.
     fn prepare_next(&self) -> Result<String> {
         if !self.path.join("next.pem").exists() {
             let next = Authority::create(&self.cluster_name)?;
@@ -365,7 +367,7 @@ impl CaDirectory {
         Ok(if known.contains(next.trim()) { known } else { format!("{next}{known}") })
     }
 
-    /// The next CA is the present one from now on.
+    /// Makes the next CA the current one.
     fn take_next(&self, trusted: &str) -> Result<()> {
         // In this order an interruption leaves a key whose certificate is trusted.
         self.trust(trusted)?;
@@ -379,8 +381,8 @@ impl CaDirectory {
         first_certificate(&self.read("ca.pem")?)
     }
 
-    /// New nodes, and clients of the ready file, trust these from now on. Clients keep the old ones, which have signed
-    /// the certificates of the client ports.
+    /// New nodes, and clients of the ready file, trust these CAs from now on. Clients also keep the old CAs, which have
+    /// signed the certificates of the client ports.
     fn trust(&self, trusted: &str) -> Result<()> {
         write_atomically(&self.path.join("ca.pem"), trusted.as_bytes())?;
         let ready_file = self.path.with_file_name("ready.json");
@@ -400,7 +402,7 @@ fn first_certificate(pem: &str) -> Result<String> {
     Ok(format!("{first}{END}\n"))
 }
 
-/// Where the CA key is.
+/// The directory with the CA key.
 fn directory(connection: &ConnectionArgs, given: Option<PathBuf>) -> Result<PathBuf> {
     let beside = connection.ready_file.as_deref().and_then(Path::parent).map(Path::to_owned);
     let current = || match connection.endpoint {

@@ -59,7 +59,7 @@ fn runs(listing: &VerificationListing, volume: Option<u32>) -> impl Iterator<Ite
     listing.nodes.iter().flat_map(|node| &node.runs).filter(move |run| run.volume == volume)
 }
 
-/// Prints what is damaged or missing, and which nodes do not say. Prints nothing if all is well.
+/// Prints what is damaged or missing, and which nodes do not report. Prints nothing if all is well.
 pub fn say_damage(listing: &VerificationListing) -> Result<()> {
     for (node, reason) in &listing.silent {
         say(format!("{node} does not say what is damaged on it: {reason}"))?;
@@ -94,7 +94,7 @@ pub fn say_damage(listing: &VerificationListing) -> Result<()> {
     say(rows).map(drop)
 }
 
-/// How far verification is. The node that is latest counts.
+/// The progress of verification, determined by the node that lags most.
 pub fn progress(listing: &VerificationListing) -> Option<String> {
     let latest = listing.nodes.iter().max_by_key(|node| node.oldest_seconds)?;
     let sum = |field: fn(&NodeVerification) -> u64| listing.nodes.iter().map(field).sum::<u64>();

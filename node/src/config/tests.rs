@@ -1,4 +1,4 @@
-//! Mistakes in `node.toml` and what the errors say of them.
+//! Mistakes in `node.toml` and their error messages.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! The traces of `node.toml`: where spans are sent, and how many requests have them.
+//! The trace settings of `node.toml`: where spans are sent, and how many requests are traced.
 //!
 //! ```text
 //! [traces]

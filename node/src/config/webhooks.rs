@@ -18,7 +18,7 @@ use super::{ConfigError, check_private, field, read};
 /// Longest name, in characters.
 const NAME_LENGTH_MAX: usize = 64;
 
-/// An address that receives events. Each datacenter may have its own for the same name.
+/// An address that receives events. Each datacenter may have its own address for the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookSection {

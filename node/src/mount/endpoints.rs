@@ -1,9 +1,9 @@
-//! The S3 endpoints of a mount: the first one that responds is used. The nodes of the nearest datacenter come first, so
-//! a mount goes on through the failure of a node, and through that of the whole datacenter with the files that another
-//! one has (docs/files.md).
+//! The S3 endpoints of a mount. The first one that responds is used, and the nodes of the nearest datacenter come
+//! first. A mount therefore survives the failure of a node. If the whole datacenter fails, the mount continues with the
+//! files that another datacenter has (docs/files.md).
 //!
-//! Invariants: each request has a deadline; after a while the first endpoint is tried again, by one request only: it may
-//! take long to fail.
+//! Invariants: each request has a deadline; after a while the first endpoint is tried again, but only by one request,
+//! because the attempt may take long to fail.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 const RESPONSE_SIZE_MAX: usize = 64 << 20;
 /// How often the first endpoint is tried again while another one is used.
 const RETURN_AFTER: Duration = Duration::from_secs(30);
-/// An endpoint that responds so often that it is not available now is left for the next one.
+/// After this many "unavailable" responses from an endpoint, the mount switches to the next one.
 const REFUSALS_MAX: u32 = 5;
 
 pub struct Endpoints {
@@ -40,10 +40,10 @@ pub struct Endpoints {
 
 #[derive(Debug, Clone, Copy)]
 struct Used {
-    /// The place of the address.
+    /// The index of the address.
     place: usize,
     since: Instant,
-    /// Responses without success since the last one with it.
+    /// Failed responses since the last successful one.
     refusals: u32,
 }
 
@@ -65,7 +65,7 @@ impl Endpoints {
                 *used = Used { place: 0, since: Instant::now(), refusals: 0 };
                 remark(format!("{address} serves requests again"));
             }
-            return; // others have left it already
+            return; // another request has already switched
         }
         used.refusals = if is_served { 0 } else { used.refusals + 1 };
         if self.addresses.len() > 1 && (!has_responded || used.refusals >= REFUSALS_MAX) {

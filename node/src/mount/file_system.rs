@@ -1,7 +1,7 @@
 //! The requests of the kernel (FUSE), each as a task that ends with its response.
 //!
-//! It decides nothing: `mounted` has the operations. The kernel checks permissions (`default_permissions`) and caches
-//! attributes and names for `CACHED`.
+//! This module makes no decisions; `mounted` implements the operations. The kernel checks permissions
+//! (`default_permissions`) and caches attributes and names for `CACHED`.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -31,7 +31,7 @@ const FIRST: Generation = Generation(0);
 const BLOCK_SIZE: u64 = 512;
 const SPACE_UNIT: u32 = 4096;
 const NS_PER_S: i128 = 1_000_000_000;
-/// How often a process that waits for a lock tries to take it.
+/// How often a process that waits for a lock tries to acquire it.
 const LOCK_DELAY_MIN: Duration = Duration::from_millis(20);
 const LOCK_DELAY_MAX: Duration = Duration::from_millis(500);
 
@@ -153,7 +153,7 @@ macro_rules! text {
 }
 
 impl FileSystem {
-    /// Those of a new file.
+    /// The attributes of a new file.
     fn attributes(&self, request: &Request, kind: FileKind, mode: u32) -> FileAttributes {
         FileAttributes::new(kind, mode & !TYPE_MASK, self.owner(request), self.mounted.tree.client().now_ns())
     }
@@ -165,7 +165,7 @@ impl FileSystem {
 
 impl Filesystem for FileSystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        // Without one of them the kernel uses simpler requests, or handles locks only for this machine.
+        // Without one of these capabilities the kernel uses simpler requests, or handles locks only for this machine.
         for wanted in [
             InitFlags::FUSE_POSIX_LOCKS,
             InitFlags::FUSE_DO_READDIRPLUS,
@@ -316,7 +316,8 @@ impl Filesystem for FileSystem {
     }
 
     fn open(&self, _: &Request, number: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        // Without `FOPEN_KEEP_CACHE` the kernel drops what it has of the file: others may have written it.
+        // Without `FOPEN_KEEP_CACHE` the kernel drops its cached pages of the file, because other clients may have
+        // written it.
         respond!(self, reply, |mounted| mounted.open(number.0), |handle| {
             reply.opened(FileHandle(handle), FopenFlags::empty());
         });
@@ -370,7 +371,7 @@ impl Filesystem for FileSystem {
     ) {
         let data = Bytes::copy_from_slice(data);
         let size = data.len() as u32;
-        // The kernel does not know what other mounts have appended. It does know the place of a mapped page.
+        // The kernel does not know what other mounts have appended. It does know the offset of a mapped page.
         let is_append = flags.0 & O_APPEND != 0 && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
         respond!(self, reply, |mounted| mounted.write(number.0, offset, &data, is_append), |()| reply.written(size));
     }
@@ -580,8 +581,8 @@ impl Filesystem for FileSystem {
     }
 }
 
-/// Whether a signal waits until a process returns from the kernel: one that waits for a lock could not be ended
-/// otherwise. The library does not pass on the kernel's own message about it.
+/// Whether a process has a signal that is pending until it returns from the kernel. Without this check, a process that
+/// waits for a lock could not be terminated. The library does not forward the kernel's own interrupt message.
 fn has_signal(process: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let signals = |name: &str| {

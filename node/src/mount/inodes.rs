@@ -13,7 +13,7 @@ struct Node {
     path: Option<String>,
     /// How often the kernel has been given the number and not forgotten it.
     lookups: u64,
-    /// The size that the kernel believes in, in bytes.
+    /// The size that the kernel has cached, in bytes.
     size: u64,
     /// The kernel has to look the file up again before it opens it.
     is_refused: bool,
@@ -21,7 +21,7 @@ struct Node {
     changed: u64,
     /// When this mount has last changed the entries of the directory; nanoseconds since 1970.
     entries_ns: Option<i128>,
-    /// When this mount has last renamed it; nanoseconds since 1970.
+    /// When this mount has last renamed the file; nanoseconds since 1970.
     renamed_ns: Option<i128>,
     /// The group of new entries, if it is a directory with the setgid bit.
     group: Option<u32>,
@@ -79,7 +79,7 @@ impl Inodes {
         number
     }
 
-    /// The kernel gets this size.
+    /// Records the size that is reported to the kernel.
     pub fn note_size(&mut self, number: u64, size: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.size = size;
@@ -93,8 +93,8 @@ impl Inodes {
         }
     }
 
-    /// Whether the kernel may open a file that has `size` bytes. If it believes in another size, it must look the file
-    /// up first. That is demanded once only, so that a file that grows all the time can be opened.
+    /// Whether the kernel may open a file that has `size` bytes. If the kernel has cached another size, it must look
+    /// the file up first. That is required only once, so that a continuously growing file can be opened.
     pub fn accepts_size(&mut self, number: u64, size: u64) -> bool {
         let Some(node) = self.nodes.get_mut(&number) else { return true };
         node.is_refused = node.size != size && !node.is_refused;
@@ -116,7 +116,7 @@ impl Inodes {
         self.nodes.get(&number)?.renamed_ns
     }
 
-    /// A file or directory has got this path by a rename.
+    /// Records that a file or directory was renamed to this path.
     pub fn note_rename(&mut self, path: &str, now_ns: i128) {
         if let Some(node) = self.by_path.get(path).and_then(|number| self.nodes.get_mut(number)) {
             node.renamed_ns = Some(now_ns);
@@ -147,7 +147,7 @@ impl Inodes {
         self.changes
     }
 
-    /// Whether this mount has changed a file since it had made `changes`.
+    /// Whether this mount has changed a file since its change counter was `changes`.
     pub fn has_changed(&self, number: u64, changes: u64) -> bool {
         self.nodes.get(&number).is_some_and(|node| node.changed > changes)
     }
@@ -170,7 +170,7 @@ impl Inodes {
         }
     }
 
-    /// A file or directory was renamed, with everything below it. What was under the new name is deleted.
+    /// A file or directory was renamed, with everything below it. An existing entry with the new name is deleted.
     pub fn rename(&mut self, from: &str, to: &str) {
         self.remove(to);
         let below = format!("{from}/");

@@ -36,11 +36,11 @@ use crate::signals::StopSignals;
 use crate::tls_client::read_ca;
 
 const DEVICE: &str = "/dev/fuse";
-/// How long programs may go on using the files after a signal to stop.
+/// How long programs may continue to use the files after a signal to stop.
 const USERS_DEADLINE: Duration = Duration::from_secs(30);
 /// What the kernel reads ahead of a sequential reader. Its default, 128 KiB, is also the size of each request then.
 const READ_AHEAD_KIB: u32 = 4096;
-/// Written to standard output when the files are there.
+/// Written to standard output when the mount is ready.
 const READY: &str = "mounted";
 const ACCESS_KEY_VARIABLE: &str = "MERIDIAN_ACCESS_KEY";
 const SECRET_KEY_VARIABLE: &str = "MERIDIAN_SECRET_KEY";
@@ -72,7 +72,7 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
     let directory = args.directory.clone();
     tokio::task::spawn_blocking(move || raise_read_ahead(&directory));
     say(format!("{READY}: {} at {}", args.source, args.directory.display()))?;
-    // Both go on until the process ends: writers may wait for memory even then.
+    // Both tasks run until the process ends, because writers may wait for memory until then.
     let (relieved, renewed) = (Arc::clone(&mounted), Arc::clone(&mounted));
     tokio::spawn(async move { relieved.relieve(&pressure).await });
     tokio::spawn(async move { renewed.locks.renew().await });
@@ -118,7 +118,7 @@ fn unmount(unmounter: &mut SessionUnmounter, directory: &Path) -> Result<()> {
         .with_context(|| format!("unmount {}; end the programs that use it, then run umount", directory.display()))
 }
 
-/// Only root may do this, and not in every container. Without it, sequential reads are slower.
+/// Only root may do this, and not in every container. Without a larger read-ahead, sequential reads are slower.
 fn raise_read_ahead(directory: &Path) {
     let Ok(device) = std::fs::metadata(directory).map(|found| found.dev()) else { return };
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -129,7 +129,7 @@ fn raise_read_ahead(directory: &Path) {
 }
 
 /// # Errors
-/// `UsageError` with what to do.
+/// `UsageError` that explains how to fix the problem.
 fn check_fuse() -> Result<()> {
     let problem = match std::fs::OpenOptions::new().read(true).write(true).open(DEVICE) {
         Ok(_) => return Ok(()),
@@ -229,7 +229,7 @@ fn store(connection: &ConnectionArgs, args: &MountArgs) -> Result<(Endpoints, Cr
     Ok((endpoints, Credentials { access_key, secret_key: SecretKey::new(secret_key) }))
 }
 
-/// Starts the same command without `--background`, and returns when the files are there.
+/// Starts the same command without `--background`, and returns when the mount is ready.
 fn in_background() -> Result<ExitCode> {
     let words = crate::cli_mount::words_of_helper(&std::env::args_os().collect::<Vec<_>>());
     let words = words.unwrap_or_else(|| std::env::args_os().collect());

@@ -1,8 +1,8 @@
 //! The operations of a mounted bucket, by inode numbers and handles. `file_system` connects them with the kernel.
 //!
 //! All handles of a file share one `FileContent`, so that they see each other's writes. A file is committed when a
-//! handle is closed, and read again from the store when it is opened: who opens a file after another mount of the
-//! datacenter has closed it sees what was written there (close-to-open consistency).
+//! handle is closed, and read again from the store when it is opened. A process that opens a file after another mount
+//! of the datacenter has closed it sees that mount's writes (close-to-open consistency).
 //!
 //! Invariants: a file that is deleted while it is open has a reserved key until its last handle is closed; an operation
 //! that returns `Ok` to `flush` or `fsync` has made all earlier writes durable.
@@ -36,7 +36,8 @@ pub const NAME_LENGTH_MAX: usize = 255;
 const RELIEVE_EVERY: Duration = Duration::from_millis(100);
 /// New entries of a directory with this permission bit get its group.
 const SETGID: u32 = 0o2000;
-/// An open file of more bytes is not copied when it is replaced. Other mounts then miss its name for a moment.
+/// An open file that is larger is not copied when it is replaced. For other mounts, its name then briefly does not
+/// exist.
 const COPIED_SIZE_MAX: u64 = 1 << 30;
 
 /// A file with handles.
@@ -47,14 +48,14 @@ struct OpenFile {
     deleted: Option<String>,
 }
 
-/// What the kernel gets to know of a file.
+/// The attributes of a file that are reported to the kernel.
 #[derive(Debug, Clone)]
 pub struct Node {
     pub number: u64,
     pub attributes: FileAttributes,
     /// Bytes.
     pub size: u64,
-    /// It is still open, and has no name.
+    /// The file is still open, and has no name.
     pub is_deleted: bool,
 }
 
@@ -91,11 +92,11 @@ struct OpenDirectory {
     listing: Option<Arc<Listing>>,
 }
 
-/// What was in a directory.
+/// A snapshot of the entries of a directory.
 pub struct Listing {
     pub path: String,
     pub entries: Vec<Entry>,
-    /// The changes of this mount that it surely shows.
+    /// The number of this mount's changes that the listing is guaranteed to include.
     changes: u64,
 }
 
@@ -163,8 +164,8 @@ impl Mounted {
         attributes
     }
 
-    /// An entry of a directory was made, removed or renamed. Only this mount knows the new time of the directory: to
-    /// store it would cost a request each time.
+    /// Records that an entry of a directory was created, removed or renamed. Only this mount knows the new time of the
+    /// directory, because storing it would cost a request each time.
     fn note_entries(&self, directory: u64) {
         let now_ns = self.tree.client().now_ns();
         self.inodes.lock().note_entries(directory, Some(now_ns));
@@ -213,7 +214,7 @@ impl Mounted {
         Ok(self.node(number, found.attributes, found.size))
     }
 
-    /// Changes size and attributes. Those of a file that is being written are stored with its content.
+    /// Changes size and attributes. The attributes of a file that is being written are stored with its content.
     pub async fn change(&self, number: u64, size: Option<u64>, new: NewAttributes) -> Result<Node, FileError> {
         let (opened, now_ns) = (self.opened(number), self.tree.client().now_ns());
         if opened.is_none() && size.is_none() {
@@ -277,12 +278,12 @@ impl Mounted {
     /// Opens a file and returns a handle.
     ///
     /// # Errors
-    /// `Changed` when the kernel believes in another size, because another mount has written the file. The kernel then
-    /// looks the file up and opens it again; otherwise it would cut reads off, and append at the wrong place.
+    /// `Changed` if the kernel has cached another size, because another mount has written the file. The kernel then
+    /// looks the file up and opens it again. Otherwise it would truncate reads and append at the wrong offset.
     pub async fn open(&self, number: u64) -> Result<u64, FileError> {
         let mut shared = self.add_handle(number, None);
         if shared.is_none() {
-            // Without a path it was replaced or deleted meanwhile: the kernel looks its name up again.
+            // A file without a path was replaced or deleted meanwhile. The kernel looks its name up again.
             let (path, _opening) = self.renames.opening(|| self.path(number).or(Err(FileError::Changed))).await?;
             let content = Arc::new(self.stored_content(&path).await?);
             shared = self.add_handle(number, Some(content));
@@ -303,8 +304,8 @@ impl Mounted {
         Ok(self.next_handle.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Adds a handle to an open file and returns its content, which may be older than what is stored. A file that is not
-    /// open is opened with `new`.
+    /// Adds a handle to an open file and returns its content, which may be older than what is stored. A file that is
+    /// not open is opened with `new`.
     fn add_handle(&self, number: u64, new: Option<Arc<FileContent>>) -> Option<Arc<FileContent>> {
         let mut open = self.open.lock();
         if let Some(file) = open.get_mut(&number) {
@@ -342,7 +343,7 @@ impl Mounted {
         let (path, opening) = self.renames.opening(|| self.path_in(parent, name)).await?;
         let attributes = FileAttributes::new(FileKind::File, permissions, owner, self.tree.client().now_ns());
         let attributes = self.inherited(parent, attributes);
-        // It is there at once, so that others see it, and only one of several mounts creates it.
+        // The object is stored at once, so that other clients see it, and only one of several mounts creates it.
         match self.tree.make_file(&path, &attributes, Bytes::new()).await {
             Ok(etag) => {
                 let (config, key) = (self.content.clone(), self.tree.key(&path)?);
@@ -419,7 +420,7 @@ impl Mounted {
         self.opened(number).ok_or(FileError::NotFound)?.read(offset, length.into()).await
     }
 
-    /// `is_append`: the data go behind the last byte, wherever the kernel believes that to be.
+    /// `is_append`: the data is written after the last byte, whatever size the kernel has cached.
     pub async fn write(&self, number: u64, offset: u64, data: &[u8], is_append: bool) -> Result<(), FileError> {
         let content = self.opened(number).ok_or(FileError::NotFound)?;
         if is_append {
@@ -442,7 +443,7 @@ impl Mounted {
         self.locks.test(&self.key(number)?, owner, range, kind).await
     }
 
-    /// Takes a lock, or releases it without a `kind`. `owner`: the one of the lock, and its process. As on NFS, the
+    /// Acquires a lock, or releases it if `kind` is `None`. `owner`: the lock owner and its process. As on NFS, the
     /// next holder sees what the previous one has written, in every mount.
     pub async fn set_lock(
         &self,
@@ -487,7 +488,7 @@ impl Mounted {
         committed
     }
 
-    /// A handle is gone.
+    /// Releases a handle.
     pub async fn release(&self, number: u64) -> Result<(), FileError> {
         let committed = self.commit(number).await;
         let Some(file) = self.remove_handle(number) else { return committed };
@@ -506,7 +507,7 @@ impl Mounted {
             self.note_entries(parent);
             return Ok(());
         };
-        // Programs may go on using an open file, unless it has failed.
+        // Programs may continue to use an open file, unless it has failed.
         let mut file = match content.hold().await {
             Ok(file) => file,
             Err(_) => content.hold().await?,
@@ -525,7 +526,7 @@ impl Mounted {
         renamed
     }
 
-    /// An open file and its locks have another key.
+    /// Moves an open file and its locks to another key.
     async fn moved(&self, file: &mut HeldFile<'_>, key: String) {
         if let Err(error) = self.locks.rename(file.key(), &key).await {
             tracing::warn!(%error, key, "the locks of a renamed file were lost");
@@ -533,7 +534,7 @@ impl Mounted {
         file.set_key(key).await;
     }
 
-    /// The file ends with its last handle.
+    /// Marks the file for deletion when its last handle is closed.
     async fn set_deleted(&self, number: u64, key: String) {
         let is_open = match self.open.lock().get_mut(&number) {
             Some(file) => {
@@ -555,8 +556,8 @@ impl Mounted {
         Ok(())
     }
 
-    /// Renames a file or directory. Open files go on under their new keys, and an open file that is replaced under a
-    /// reserved one.
+    /// Renames a file or directory. Open files continue under their new keys. An open file that is replaced continues
+    /// under a reserved key.
     pub async fn rename(&self, from: (u64, &str), to: (u64, &str), is_new: bool) -> Result<(), FileError> {
         let (old, new) = (self.path_in(from.0, from.1)?, self.path_in(to.0, to.1)?);
         if old == new {
@@ -628,7 +629,8 @@ impl Mounted {
         handle
     }
 
-    /// What is in an open directory. `is_start`: the caller begins with the first entry, and sees the present ones.
+    /// The entries of an open directory. `is_start`: the caller begins with the first entry, and sees the current
+    /// entries.
     pub async fn listing(&self, handle: u64, is_start: bool) -> Result<Arc<Listing>, FileError> {
         let (number, known) = {
             let directories = self.directories.lock();
@@ -647,8 +649,8 @@ impl Mounted {
         Ok(listing)
     }
 
-    /// An entry that the kernel will know by a number; `None` if it was deleted meanwhile. What this mount has changed
-    /// since the directory was read is not taken from there.
+    /// An entry that the kernel will know by a number; `None` if it was deleted meanwhile. For an entry that this mount
+    /// has changed since the directory was read, the listing is not used.
     pub async fn entry(&self, listing: &Listing, entry: &Entry) -> Option<Node> {
         let path = path_below(&listing.path, &entry.name);
         let number = self.inodes.lock().number(&path);
@@ -670,7 +672,7 @@ impl Mounted {
         self.directories.lock().remove(&handle);
     }
 
-    /// Bytes in total and bytes that are free, as far as the store says.
+    /// Total and free bytes, as far as the store reports them.
     pub async fn space(&self) -> Result<(u64, u64), FileError> {
         let (used, quota) = self.tree.client().usage(self.tree.bucket()).await?;
         let used = used.unwrap_or_default();
@@ -685,7 +687,7 @@ impl Mounted {
             while self.content.buffer.is_contended() {
                 let files: Vec<_> = self.open.lock().values().map(|file| Arc::clone(&file.content)).collect();
                 for content in files.into_iter().filter(|content| content.is_idle_with_parts()) {
-                    // Each in a task: one of them may wait for memory that the others hold.
+                    // Each commit runs in its own task, because one may wait for memory that the others hold.
                     tokio::spawn(async move {
                         if let Err(error) = content.commit_if_idle().await {
                             tracing::warn!(%error, "a file that was not written for a while could not be stored");

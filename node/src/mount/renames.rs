@@ -6,7 +6,7 @@ use tokio::sync::{RwLock, RwLockReadGuard, watch};
 #[derive(Default)]
 pub struct Renames {
     paths: watch::Sender<Vec<String>>,
-    /// Read while a file is being opened.
+    /// Held for reading while a file is being opened.
     opening: RwLock<()>,
 }
 
@@ -30,7 +30,7 @@ impl Renames {
         renaming
     }
 
-    /// Waits until a path is not being renamed; `path` returns the present one. No rename begins before the guard is
+    /// Waits until a path is not being renamed; `path` returns the current path. No rename begins before the guard is
     /// dropped.
     pub async fn opening<E>(
         &self,

@@ -1,12 +1,13 @@
 //! The certificate of this node: its next key, its files, and when it expires.
 //!
 //! The key is made here and never leaves the node: only its public half is signed by the CA. A renewed identity is one
-//! file in the data directory, because the configuration may be read-only for the node. It replaces the certificate
-//! in `node.tls` that was there then; a newer one that the operator puts there replaces it in turn.
+//! file in the data directory, because the configuration may be read-only for the node. It overrides the certificate
+//! that was in `node.tls` at the time of the renewal. A newer certificate that the operator puts there overrides the
+//! renewed identity in turn.
 //!
-//! Invariants: a certificate is used only if it names this node, and an authority that the node trusted before and
-//! still trusts signed it, so that a wrong one can't lock the node out. An authority that has signed a certificate of
-//! this node and was removed does not return, also if an old request is repeated.
+//! Invariants: a certificate is used only if it names this node and is signed by an authority that the node trusted
+//! before and still trusts, so that a wrong certificate can't lock the node out. An authority that has signed a
+//! certificate of this node and was removed is never trusted again, even if an old request is replayed.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -27,7 +28,7 @@ use sha2::{Digest, Sha256};
 
 use crate::init::write_atomically;
 
-/// In the data directory.
+/// The name of the file in the data directory.
 const FILE: &str = "certificate";
 const FORMAT: u8 = 2;
 /// The most authorities that are remembered; the oldest is forgotten first.
@@ -42,7 +43,7 @@ type Fingerprint = [u8; 32];
 /// A renewed identity, all in PEM form. Version 1 of the record has only this.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Renewed {
-    /// The certificate in `node.tls` that it replaces.
+    /// The certificate in `node.tls` that this identity replaces.
     replaces: String,
     authorities: String,
     certificate: String,
@@ -69,7 +70,7 @@ impl Stored {
 
 /// See the module.
 pub struct NodeCertificate {
-    /// The name that it must have.
+    /// The name that the certificate must have.
     server_name: String,
     file: PathBuf,
     /// The certificate in `node.tls`.
@@ -103,13 +104,13 @@ impl NodeCertificate {
         Ok(Self { server_name, file, configured, identity, signers, next_key })
     }
 
-    /// Clones change with a renewal.
+    /// Clones of the identity see a renewal too.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Makes a key for the next certificate, and returns its public half. It is lost when the node stops before it gets
-    /// the certificate.
+    /// Makes a key for the next certificate, and returns its public half. The key is lost if the node stops before it
+    /// gets the certificate.
     ///
     /// # Errors
     /// When no key can be made.
@@ -120,11 +121,11 @@ impl NodeCertificate {
         Ok(public)
     }
 
-    /// Trusts these authorities from now on, and uses the certificate unless it is empty. Writes files: not for an
-    /// asynchronous task.
+    /// Trusts these authorities from now on, and uses the certificate unless it is empty. Writes files, so do not call
+    /// it from an asynchronous task.
     ///
     /// # Errors
-    /// When they are not usable or can't be stored: nothing changes.
+    /// If the authorities or the certificate are not usable or can't be stored. Nothing changes in that case.
     pub fn install(&self, authorities_pem: &str, certificate_pem: &str) -> Result<()> {
         let mut next_key = self.next_key.lock();
         let (certificate, key) = match certificate_pem {
@@ -153,7 +154,7 @@ impl NodeCertificate {
         let authorities: String = accepted.into_iter().map(|(_, pem)| pem).collect();
         let new = Identity::from_pem(&authorities, &certificate, &key)?;
         new.check_name(&self.server_name)?;
-        // The other nodes trust what this one has trusted until now.
+        // The other nodes trust the authorities that this node has trusted until now.
         Identity::from_pem(&self.identity.authorities_pem(), &certificate, &key)?
             .check_name(&self.server_name)
             .context("the nodes trust another CA: use the newest copy of the cluster directory")?;

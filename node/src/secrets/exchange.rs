@@ -1,7 +1,8 @@
-//! How versions of secrets get from node to node: each sends all that it knows, and gets all that the other one knows.
+//! Exchanges versions of secrets between nodes. Each node sends all versions that it knows, and receives all that the
+//! other node knows.
 //!
-//! The node that takes a step of a rotation calls all others. Besides, every node calls all of them when it starts, and
-//! one of them from time to time, so that one that was away or cut off learns what has changed.
+//! The node that performs a step of a rotation calls all other nodes. In addition, every node calls all others when it
+//! starts, and one of them periodically, so that a node that was down or cut off learns of changes.
 //!
 //! Invariants: a node confirms only what it has stored; a call to one node never delays those to others.
 
@@ -36,19 +37,19 @@ use crate::secrets::versions::Versions;
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a starting node waits for others that do not respond.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How often a node calls another one without a reason.
+/// How often a node calls another node when nothing has changed.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
-/// The same while it has reached no other node, and may have missed a version that is in use.
+/// The same interval while the node has not reached any other node, and may have missed a version that is in use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a node has.
+/// The state of a node's secrets.
 #[derive(Debug, Clone)]
 pub struct NodeState {
     pub versions: Versions,
     pub certificate_expires_unix_ms: Option<u64>,
 }
 
-/// What the nodes responded, or why they did not.
+/// The response of each node, or why it did not respond.
 pub type Responses<T> = BTreeMap<NodePlace, Result<T, String>>;
 
 /// See the module. Clones share everything.
@@ -61,7 +62,7 @@ struct Inner {
     timings: LinkTimings,
     keeper: SecretKeeper,
     certificate: NodeCertificate,
-    /// All present nodes, the own datacenter first.
+    /// All current nodes, the local datacenter first.
     nodes: RwLock<Vec<Datacenter>>,
     /// Set once this node serves objects.
     search: OnceLock<SealedSearch>,
@@ -77,7 +78,7 @@ impl SecretExchange {
         Self(Arc::new(Inner { local, members, timings, keeper, certificate, nodes, search }))
     }
 
-    /// What other nodes call.
+    /// The service that other nodes call.
     pub fn service(&self) -> SecretsServer<Self> {
         SecretsServer::new(self.clone())
     }
@@ -86,12 +87,12 @@ impl SecretExchange {
         &self.0.keeper
     }
 
-    /// From now on the cluster has these nodes, the own datacenter first.
+    /// Sets the nodes of the cluster, the local datacenter first.
     pub fn set_nodes(&self, datacenters: Vec<Datacenter>) {
         *self.0.nodes.write() = datacenters;
     }
 
-    /// From now on this node can search its datacenter for what is sealed under a version. The first one counts.
+    /// Enables this node to search its datacenter for data sealed under a version. Only the first call has an effect.
     pub fn attach(&self, search: SealedSearch) {
         let _ = self.0.search.set(search);
     }
@@ -104,8 +105,8 @@ impl SecretExchange {
         self.0.search.get().ok_or_else(|| "it is still starting".to_owned())
     }
 
-    /// What each datacenter has that is sealed under a version of the cluster key. The first of its nodes that responds
-    /// searches for it; repeat the call until it has searched everything.
+    /// The data in each datacenter that is sealed under a version of the cluster key. The first node of the datacenter
+    /// that responds runs the search. Repeat the call until the search is complete.
     pub async fn sealed_texts(&self, version: u32) -> BTreeMap<String, Result<SealedTexts, String>> {
         let datacenters = self.0.nodes.read().clone();
         let searches = datacenters.into_iter().map(|datacenter| async move {
@@ -145,7 +146,7 @@ impl SecretExchange {
         })
     }
 
-    /// Learns what has changed while this node was away, as far as others respond soon.
+    /// Learns what has changed while this node was down, from the nodes that respond in time.
     pub async fn catch_up(&self) {
         self.0.keeper.cluster_keys().set_may_be_outdated(self.nodes().len() > 1);
         let _ = tokio::time::timeout(START_WAIT_MAX, self.exchange_all()).await;
@@ -175,7 +176,7 @@ impl SecretExchange {
         }
     }
 
-    /// Exchanges versions with all nodes. What any of them knew alone is sent to the others too.
+    /// Exchanges versions with all nodes. A version that only one node knew is sent to the others too.
     pub async fn exchange_all(&self) -> Responses<NodeState> {
         let before = self.0.keeper.versions();
         let responses = self.query_all().await;
@@ -285,7 +286,7 @@ impl SecretExchange {
         Ok(NodeState { versions, certificate_expires_unix_ms })
     }
 
-    /// Adds what another node knows.
+    /// Merges the versions that another node knows.
     async fn merge(&self, versions: Versions) -> Result<Versions> {
         let keeper = self.0.keeper.clone();
         let merged = tokio::task::spawn_blocking(move || keeper.merge(versions)).await??;
@@ -310,7 +311,7 @@ impl SecretExchange {
         self.0.certificate.expires_unix_ms()
     }
 
-    /// Only the node that its certificate names may call.
+    /// The caller must be the node that its certificate names.
     #[allow(clippy::result_large_err, reason = "tonic's status is as large as it is")]
     fn check(&self, shown: &PeerCertificates, caller: Option<&Caller>) -> Result<(), Status> {
         let peer = self.0.local.check(caller)?;

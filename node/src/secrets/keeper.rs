@@ -1,7 +1,7 @@
-//! The versions of all secrets on this node: stored in the data directory, and given to the parts that use them. The
-//! first version of each is in `secrets.toml`, which only the operator changes.
+//! The versions of all secrets on this node: stored in the data directory, and passed to the components that use them.
+//! The first version of each secret is in `secrets.toml`, which only the operator changes.
 //!
-//! Invariant: what is new is durable before anything uses it, and before this node reports that it has it.
+//! Invariant: a new version is durable before anything uses it, and before this node reports that it has it.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use crate::config::{NodeConfig, Secrets};
 use crate::init::write_atomically;
 use crate::secrets::versions::{BLOB_IDS, RotatedSecret, VERSIONS_MAX, Versions};
 
-/// In the data directory, because the configuration may be read-only for the node.
+/// The file is in the data directory, because the configuration may be read-only for the node.
 const FILE: &str = "secrets";
 
 /// An access key of the administrator.
@@ -90,17 +90,18 @@ impl SecretKeeper {
         self.0.versions.lock().clone()
     }
 
-    /// Adds what others know, and returns all versions. Writes a file: not for an asynchronous task.
+    /// Merges versions from other nodes, and returns all versions. Writes a file, so do not call it from an
+    /// asynchronous task.
     ///
     /// # Errors
-    /// When it can't be stored, or a version is not valid: nothing changes.
+    /// If the versions can't be stored, or a version is not valid. Nothing changes in that case.
     pub fn merge(&self, news: impl IntoIterator<Item = RotatedSecret>) -> Result<Versions> {
         self.change(|versions| {
             versions.merge(news);
         })
     }
 
-    /// Changes the versions, stores them and gives them to the parts of this node.
+    /// Changes the versions, stores them and passes them to the components of this node.
     ///
     /// # Errors
     /// As `merge`.
@@ -122,7 +123,7 @@ impl SecretKeeper {
     }
 }
 
-/// What the parts of a node get; the first one of each is in use.
+/// The secrets for the components of a node. The first version in each list is in use.
 struct Parts {
     cluster_keys: Vec<KeyVersion>,
     retired_keys: Vec<RetiredKey>,
@@ -166,7 +167,7 @@ impl Inner {
             let ends_unix_ms = versions.ends_unix_ms(SecretKind::Admin, version);
             Ok(AdminKey { access_key: access_key.to_owned(), secret_key: SecretKey::new(secret_key), ends_unix_ms })
         };
-        // An end of the others is at once: only clients need time to learn their new keys.
+        // Other gossip keys end immediately. Only clients need time to learn their new keys.
         let has_ended = |(version, _): &(u32, &str)| versions.ends_unix_ms(SecretKind::Gossip, *version).is_some();
         let gossip = of(SecretKind::Gossip).into_iter().filter(|version| !has_ended(version));
         Ok(Parts {

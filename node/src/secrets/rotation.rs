@@ -1,7 +1,7 @@
 //! The steps of `meridian secrets rotate` on the node that receives the request, and the listing of all versions.
 //!
-//! The command decides when the next step comes. It does so from the listing, which says who has a version and who uses
-//! it; so a rotation that was interrupted is continued by the same command.
+//! The command decides when to run the next step. It decides from the listing, which shows the nodes that have a
+//! version and the nodes that use it. An interrupted rotation is therefore continued by the same command.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use crate::secrets::versions::{RotatedSecret, Versions};
 
 /// The context of a sealed report.
 pub const REPORT_CONTEXT: &str = "secrets";
-/// The feature level from which on nodes know versions of secrets.
+/// The lowest feature level at which nodes support versions of secrets.
 const LEVEL: FeatureLevel = FeatureLevel(2);
 /// Within this time all nodes that take part in a rotation use the new version.
 const SWITCH_MS_MAX: u64 = 60_000;
@@ -78,11 +78,11 @@ fn version_listing(
     }
 }
 
-/// Takes a step. `level` is the one that all datacenters understand, `write_ms_max` the longest time that a write
-/// takes.
+/// Performs a step. `level` is the feature level that all datacenters support, and `write_ms_max` is the longest time
+/// that a write takes.
 ///
 /// # Errors
-/// Why it is refused.
+/// Why the step is refused.
 pub async fn change(
     exchange: &SecretExchange,
     (level, write_ms_max): (FeatureLevel, u64),
@@ -162,7 +162,7 @@ async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepRepor
     Ok(StepReport { version: Some(format!("{version:08x}")), admin, ..StepReport::default() })
 }
 
-/// Removes the oldest version of the cluster key if nothing is sealed under it, and otherwise says what there is.
+/// Removes the oldest version of the cluster key if nothing is sealed under it, and otherwise reports what is sealed.
 async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool) -> Result<StepReport> {
     let responses = exchange.exchange_all().await;
     let oldest = exchange.keeper().versions().oldest_cluster_key();
@@ -196,16 +196,16 @@ async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool
     Ok(StepReport { version: Some(format!("{version:08x}")), sealed, ..StepReport::default() })
 }
 
-/// The nodes that may encrypt under a version, because they use it or do not respond: one that was stopped during the
-/// rotation starts with the old key, until it reaches another node.
+/// The nodes that may encrypt under a version, because they use it or do not respond. A node that was stopped during
+/// the rotation starts with the old key, until it reaches another node.
 fn may_seal_under(responses: &Responses<NodeState>, version: u32) -> Vec<String> {
     let uses_another = |state: &NodeState| state.versions.in_use(SecretKind::ClusterKey) != version;
     let behind = responses.iter().filter(|(_, response)| !response.as_ref().is_ok_and(uses_another));
     behind.map(|(place, _)| place.node.clone()).collect()
 }
 
-/// Why a version that was replaced at this time can't be retired yet: writes that began under it may still be on their
-/// way, and sessions are valid for some time.
+/// Why a version that was replaced at this time can't be retired yet: writes that began under it may still be in
+/// flight, and sessions are valid for some time.
 fn too_early(replaced_unix_ms: u64, now_unix_ms: u64, write_ms_max: u64, end_sessions: bool) -> Option<String> {
     let replaced_for_ms = now_unix_ms.saturating_sub(replaced_unix_ms);
     let writes_left_ms = (write_ms_max + SWITCH_MS_MAX).saturating_sub(replaced_for_ms);

@@ -1,8 +1,8 @@
-//! Searches this datacenter for what is sealed under a version of the cluster key, before that version is retired.
+//! Searches this datacenter for data that is sealed under a version of the cluster key, before that version is retired.
 //!
 //! One node searches all partitions, one after the other, because this reads every row. The caller repeats its request
 //! until the search is complete. Nothing new is sealed under a version that was replaced. So an empty result stays
-//! true; any other one is soon replaced by a new search.
+//! true; any other result is soon replaced by a new search.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,9 +14,9 @@ use meridian_types::PartitionId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A result with texts is returned for so long. The next request begins another search.
+/// A non-empty result is returned for this long. The next request begins another search.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(5);
-/// An empty result is kept for so long after the last request: the searches of other datacenters may take longer.
+/// An empty result is kept for this long after the last request: the searches of other datacenters may take longer.
 const EMPTY_RESULT_KEPT: Duration = Duration::from_secs(30);
 /// The pause after each partition, as a multiple of the time that it took: clients need the disk too.
 const REST_FACTOR: u32 = 1;
@@ -30,7 +30,8 @@ pub struct SealedSearch {
 }
 
 struct Search {
-    /// A task that searches for an earlier request adds nothing to this one: it has read other partitions.
+    /// Identifies the search. A task of an earlier search must not add to this one, because it has read other
+    /// partitions.
     number: u64,
     version: u32,
     found: Result<SealedTexts, String>,
@@ -59,8 +60,8 @@ impl SealedSearch {
         &self.objects
     }
 
-    /// How far the search for this version is, and what it has found. Begins one if none runs; one for another version
-    /// ends.
+    /// The progress and the results of the search for this version. Starts a search if none is running, and ends a
+    /// search for another version.
     ///
     /// # Errors
     /// Why the last search failed. The next request begins another one.

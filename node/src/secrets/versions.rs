@@ -1,8 +1,9 @@
-//! Which versions of a secret there are, and which one is in use: a set that every node merges with those of others.
+//! Which versions of a secret exist, and which one is in use: a set that every node merges with the sets of other
+//! nodes.
 //!
-//! A version goes through `new` (nodes get it), `used` (new texts name it) and, where older ones end, `ended`. Version
-//! 0 is the secret that `meridian init` made; it has an entry here only after it has ended. Other versions have random
-//! numbers, because two datacenters may rotate at the same time.
+//! A version goes through `new` (nodes get it), `used` (new ciphertexts refer to it) and, where older ones end,
+//! `ended`. Version 0 is the secret that `meridian init` made; it has an entry here only after it has ended. Other
+//! versions have random numbers, because two datacenters may rotate at the same time.
 //!
 //! A cluster key ends when it is retired. Then only the part that verifies blob ids remains of it.
 //!
@@ -17,10 +18,10 @@ use meridian_sigv4::ClusterKey;
 use meridian_types::{RecordError, RecordKind, decode_record, encode_record};
 use serde::{Deserialize, Serialize};
 
-/// The most versions of all secrets together. They are kept for ever, because old texts name them.
+/// The most versions of all secrets together. They are kept for ever, because old ciphertexts refer to them.
 pub const VERSIONS_MAX: usize = 1000;
 const FORMAT: u8 = 1;
-/// Before the rest of a retired cluster key.
+/// The prefix of the remainder of a retired cluster key.
 pub const BLOB_IDS: &str = "blob-ids:";
 
 /// One version of a secret. Times are in milliseconds since the Unix epoch.
@@ -28,8 +29,8 @@ pub const BLOB_IDS: &str = "blob-ids:";
 pub struct RotatedSecret {
     pub kind: SecretKind,
     pub version: u32,
-    /// Empty for version 0, which is in `secrets.toml`. For the administrator `ACCESS_KEY:SECRET_KEY`. Of a retired
-    /// cluster key `BLOB_IDS` and what remains.
+    /// Empty for version 0, which is in `secrets.toml`. For the administrator, it is `ACCESS_KEY:SECRET_KEY`. For a
+    /// retired cluster key, it is `BLOB_IDS` followed by the remainder of the key.
     pub value: String,
     pub created_unix_ms: u64,
     pub used_since_unix_ms: Option<u64>,
@@ -85,7 +86,7 @@ impl Versions {
         Ok(decode_record::<Vec<RotatedSecret>>(RecordKind::Secrets, FORMAT, bytes)?.into_iter().collect())
     }
 
-    /// Adds what others know. Returns whether anything was new.
+    /// Merges versions from other nodes. Returns whether anything was new.
     pub fn merge(&mut self, secrets: impl IntoIterator<Item = RotatedSecret>) -> bool {
         let mut is_new = false;
         for mut secret in secrets {
@@ -166,9 +167,9 @@ impl Versions {
         self.merge([end]);
     }
 
-    /// Uses a version from now on. With `others_end`, the others end at that time.
+    /// Uses a version from now on. With `others_end`, the other versions end at that time.
     pub fn use_version(&mut self, (kind, version): (SecretKind, u32), now_unix_ms: u64, others_end: Option<u64>) {
-        // Later than the one before it, even if this node's clock is behind.
+        // Later than the previous version, even if this node's clock is behind.
         let last = self.later(kind).filter_map(|secret| secret.used_since_unix_ms).max().unwrap_or(0);
         if let Some(secret) = self.0.get_mut(&(kind, version)) {
             secret.used_since_unix_ms.get_or_insert(now_unix_ms.max(last + 1));
@@ -232,7 +233,7 @@ mod tests {
         let expected = format!("{BLOB_IDS}{}", ClusterKey::new([1; 32]).blob_id_key().to_hex());
         assert_eq!(versions.get(KEY, 1).unwrap().value, expected);
         assert_eq!(versions.get(KEY, 2).unwrap().value, key(2).value, "the one in use stays");
-        // A node that was away does not bring it back.
+        // A node that was down does not bring the version back.
         let (mut left, mut right) = (versions.clone(), other.clone());
         assert!(!left.merge(other) && right.merge(versions.clone()));
         assert_eq!((&left, &right), (&versions, &versions));

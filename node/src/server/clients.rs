@@ -28,7 +28,7 @@ use crate::server::view::View;
 use crate::traces;
 use crate::users::Users;
 
-/// From this level on every node of a datacenter understands the rows of events.
+/// From this level on, every node of a datacenter supports the event rows.
 const EVENTS_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// Serves both client ports, and returns what the REST port shows of this node.

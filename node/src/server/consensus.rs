@@ -1,7 +1,7 @@
 //! Second phase of a node's start: it joins the raft groups of its datacenter, with gossip and the replicas of volumes,
 //! which the control group needs.
 //!
-//! Invariants: the clocks of the peers and the last boot of this node that they know are queried before it stamps,
+//! Invariants: the node queries the clocks of its peers, and its last boot that they have recorded, before it stamps,
 //! votes or appends (rollback-detected, stamps-below-durable-bound); volumes and logs of a restored disk are renewed
 //! before any client is served.
 
@@ -42,23 +42,23 @@ use crate::server::tasks::Tasks;
 
 /// The longest that every partition may take to begin a new incarnation of its log.
 const RENEWAL_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How often a node looks whether its clock and its disk still let it lead, and how long they may not before it gives
-/// its leads away.
+/// How often a node checks whether its clock and its disk are fit for leading, and how long they may be unfit before
+/// the node transfers its leaderships.
 const LEAD_LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const UNFIT_MIN: Duration = Duration::from_secs(3);
-/// The longest that a command to control waits for its outcome, and a node alone for itself to lead.
+/// The longest time that a control command waits for its outcome, and that a single node waits to become leader.
 const CONTROL_WAIT_MS_MAX: u64 = 20_000;
 /// The longest that a node waits at its start for others to make up a quorum: they may be started one by one.
 pub const JOIN_WAIT_MS_MAX: u64 = 15 * 60_000;
 
-/// The groups that this node is a member of, and what they stand on.
+/// The groups that this node is a member of, and the components that they depend on.
 pub(super) struct Consensus {
     pub host: Arc<RaftHost>,
     pub gossip: Arc<ChitchatMembership>,
     pub replicas: Replicas,
     pub meta: Meta,
     pub control: Control,
-    /// Where the bulk port passes on what other datacenters forward to this one.
+    /// The bulk port passes requests that other datacenters forward to this handler.
     pub forwarded: ForwardedRequests,
     pub secrets: SecretExchange,
     map: ClusterMap,
@@ -148,7 +148,7 @@ impl Consensus {
         let control = Control::start(control_config, Arc::clone(&host), Arc::clone(clock), replicas.clone()).await?;
         // The level may have been raised in entries that this node has received only now.
         feature_level::check(store, config.feature_level)?;
-        // As recent as this node's registration: an older plan must not be carried out.
+        // The map must be as recent as this node's registration, because an older plan must not be carried out.
         map.learn(control.newer_maps(|_| 0));
         let plan = map.groups();
         control.apply_plan(&plan);
@@ -168,7 +168,7 @@ impl Consensus {
         Ok((Self { host, gossip, replicas, meta, control, forwarded, secrets, map, links, members }, parts))
     }
 
-    /// What brings later changes of the cluster map to all parts of this node.
+    /// The task that applies later changes of the cluster map to all parts of this node.
     pub fn map_changes(&self, identity: Arc<Mutex<Identity>>) -> MapChanges {
         MapChanges {
             map: self.map.clone(),
@@ -183,8 +183,8 @@ impl Consensus {
     }
 }
 
-/// Gives the leads of this node to others while its clock can't be trusted or its disk is full: a leader stamps the
-/// writes of its groups, and refuses those for which its disk has no room.
+/// Transfers this node's leaderships to other nodes while its clock can't be trusted or its disk is full: a leader
+/// stamps the writes of its groups, and refuses those for which its disk has no room.
 async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<DiskRoom>) {
     let mut unfit_since = None;
     loop {
@@ -194,7 +194,7 @@ async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<
             host.set_takes_leads(true);
             continue;
         }
-        // A step that peers confirm within seconds needs no other leaders.
+        // A clock step that peers confirm within seconds needs no change of leaders.
         if unfit_since.get_or_insert_with(Instant::now).elapsed() >= UNFIT_MIN || !host.takes_leads() {
             host.set_takes_leads(false);
             host.hand_over().await;
@@ -202,7 +202,7 @@ async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<
     }
 }
 
-/// Informs control as soon as gossip misses a node or finds one.
+/// Informs control as soon as gossip loses or finds a node.
 async fn follow_liveness(mut members: watch::Receiver<Vec<GossipMember>>, control: Control) {
     let live = |members: &[GossipMember]| -> BTreeSet<NodeId> {
         members.iter().filter(|member| member.live).map(|member| member.node).collect()

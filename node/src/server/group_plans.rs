@@ -1,8 +1,8 @@
-//! Plans the raft groups of the datacenter, at the leader of its control group: who votes where after nodes were added,
-//! lost, or leave.
+//! Plans the raft groups of the datacenter, at the leader of its control group: which nodes vote in which group after
+//! nodes are added, are lost or leave.
 //!
-//! Each plan changes a few groups by one node, is committed, and is carried out by the groups' leaders. The next one
-//! follows when they are done. A new leader goes on from the committed plan.
+//! Each plan changes a few groups by one node, is committed, and is carried out by the groups' leaders. The next plan
+//! follows when they are done. A new leader continues from the committed plan.
 //!
 //! Invariants: only the leader plans; a plan is committed before any group changes (`steps-name-their-plan`).
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 use meridian_control::{Control, ControlError};
 use meridian_meta::Meta;
 
-/// How often the leader looks at the plan.
+/// How often the leader checks the plan.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Works until the node stops.

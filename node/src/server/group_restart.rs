@@ -1,5 +1,5 @@
-//! Restarts the raft groups of a datacenter from the only node that is left of it (`explicit-restart`), which does not
-//! run meanwhile.
+//! Restarts the raft groups of a datacenter from its only surviving node (`explicit-restart`). The node is stopped
+//! during the restart.
 //!
 //! 1. The other datacenters say what they have of this one's logs and volumes, and of their own logs. If one can't be
 //!    reached, the operator decides whether to go on without it. If the next entries of a log are nowhere any more,
@@ -7,7 +7,7 @@
 //! 2. All groups get this node as their only member, and the lost nodes are given up, in one batch.
 //! 3. Each partition takes back the entries that only other datacenters have.
 //!
-//! Invariants: nothing changes before the first step has ended; until the last one has, the node does not start.
+//! Invariants: nothing changes before the first step has ended; the node does not start until the last step has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -40,9 +40,9 @@ use crate::server::listeners::unusable_identity;
 use crate::server::replication::replication_config;
 use crate::server::storage::Storage;
 
-/// There while a restart has begun and not ended.
+/// This file exists while a restart is in progress.
 const UNFINISHED: &str = "restarting";
-/// How long another datacenter may take to respond; one of its partitions may just elect a leader.
+/// How long another datacenter may take to respond; one of its partitions may be electing a leader.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -55,7 +55,7 @@ pub struct RestartRequest<'a> {
     pub is_trial: bool,
 }
 
-/// What is left, and what may be lost. Field names are part of the API.
+/// The data that survives, and the data that may be lost. Field names are part of the API.
 #[derive(Debug, Serialize)]
 pub struct RestartReport {
     pub datacenter: String,
@@ -72,11 +72,11 @@ pub struct RestartReport {
 
 #[derive(Debug, Serialize)]
 pub struct PartitionReport {
-    /// Its number, or `catalog`.
+    /// The number of the partition, or `catalog`.
     pub partition: String,
     /// Changes that this node had not received, and that other datacenters return.
     pub returned: u64,
-    /// Every change made up to here is there, in milliseconds since the Unix epoch.
+    /// Every change made up to this time is present, in milliseconds since the Unix epoch.
     pub complete_until_ms: u64,
 }
 
@@ -84,16 +84,16 @@ pub struct PartitionReport {
 pub struct VolumeReport {
     pub volume: u32,
     pub code: String,
-    /// `None` if it had not ended.
+    /// `None` if the volume had not ended.
     pub length: Option<u64>,
-    /// What the longest copy in another datacenter has of it.
+    /// The length of the longest copy in another datacenter.
     pub kept: u64,
 }
 
 /// Refuses to start a node whose groups are changed in part.
 ///
 /// # Errors
-/// Says how to go on.
+/// An error that explains how to continue.
 pub(super) fn check_finished(data: &Path) -> Result<()> {
     if data.join(UNFINISHED).exists() {
         bail!(UsageError("`meridian repair restart-groups` did not end on this node; run it again first".to_owned()));
@@ -101,11 +101,11 @@ pub(super) fn check_finished(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Restarts the groups, or says what would be lost.
+/// Restarts the groups, or reports what would be lost.
 ///
 /// # Errors
-/// `UsageError` if nodes are left or respond; if another datacenter does not respond, or no longer has what follows a
-/// log on this node. Nothing has changed then.
+/// `UsageError` if nodes are left or respond; if another datacenter does not respond, or no longer has the entries that
+/// follow a log on this node. Nothing has changed then.
 pub async fn restart_groups(config: &NodeConfig, request: RestartRequest<'_>) -> Result<RestartReport> {
     let (datacenter, node) = (config.datacenter.id, config.member.id);
     let mut identity = Identity::take(&config.data, config.cluster, datacenter, node, super::layout(config))?;
@@ -120,9 +120,9 @@ pub async fn restart_groups(config: &NodeConfig, request: RestartRequest<'_>) ->
 
 struct Restart<'a> {
     storage: &'a Storage,
-    /// With the present nodes of all datacenters.
+    /// The configuration, with the current nodes of all datacenters.
     config: NodeConfig,
-    /// Of this datacenter.
+    /// The map of this datacenter.
     map: DatacenterMap,
 }
 
@@ -163,7 +163,7 @@ impl<'a> Restart<'a> {
         let mut missing: BTreeMap<PartitionId, u64> = BTreeMap::new();
         let (mut kept, mut longer) = (BTreeMap::new(), Vec::new());
         for (datacenter, name) in &asked {
-            // One by one, because a response to many is cut.
+            // One partition at a time, because a response for many partitions is truncated.
             for (partition, head) in &before {
                 let heads = BTreeMap::from([(*partition, *head)]);
                 for log in self.behind(&logs, (*datacenter, name.as_str()), &heads).await? {
@@ -180,7 +180,7 @@ impl<'a> Restart<'a> {
             let volumes = patiently(async || logs.volumes(*datacenter).await).await;
             kept.insert(*datacenter, volumes.map_err(|reason| unreachable(name, &reason))?);
         }
-        // One that is given up may respond after all. It gives nothing back, but must not be cut off for good.
+        // A datacenter that is given up may still respond. It returns no entries, but must not be cut off permanently.
         for (datacenter, name) in logs.datacenters().filter(|(id, _)| !kept.contains_key(id)) {
             let own = (self.config.datacenter.id, before.clone());
             for (origin, heads) in [own, (datacenter, self.applied(datacenter)?)] {
@@ -222,7 +222,7 @@ impl<'a> Restart<'a> {
         })
     }
 
-    /// All other nodes must be named: the groups of several remaining ones might go on by themselves.
+    /// All other nodes must be named: the groups of several remaining nodes might continue by themselves.
     fn check_lost(&self, lost: &[String]) -> Result<()> {
         let (own, names) = (self.config.member.name.as_str(), || self.map.nodes.iter().map(name));
         if let Some(unknown) = lost.iter().find(|lost| !names().any(|name| name == lost.as_str())) {
@@ -290,7 +290,7 @@ impl<'a> Restart<'a> {
         Ok(applied)
     }
 
-    /// Gives all groups to this node. A trial changes nothing, and returns the same.
+    /// Makes this node the only member of all groups. A dry run changes nothing, and returns the same result.
     fn restart(
         &self,
         incarnation: Incarnation,
@@ -377,7 +377,7 @@ struct LongerLog {
     partition: PartitionId,
     /// The name of the datacenter that has more.
     holder: String,
-    /// It no longer has the next entries.
+    /// That datacenter no longer has the next entries.
     is_trimmed: bool,
 }
 
@@ -390,9 +390,9 @@ impl LongerLog {
     }
 }
 
-/// Refuses to go on from a node that can't receive the next entries of a log from any datacenter. One that has them is
-/// enough: only what all datacenters have applied is trimmed (`trim-the-released`), so its entries lead to those that
-/// the others have.
+/// Refuses to continue from a node that can't receive the next entries of a log from any datacenter. One datacenter
+/// that has them is enough. Only entries that all datacenters have applied are trimmed (`trim-the-released`), so its
+/// entries connect to those of the other datacenters.
 fn check_continued(logs: &[LongerLog]) -> Result<()> {
     let given: BTreeSet<(DatacenterId, PartitionId)> =
         logs.iter().filter(|log| !log.is_trimmed).map(|log| (log.origin, log.partition)).collect();
@@ -417,8 +417,8 @@ fn check_continued(logs: &[LongerLog]) -> Result<()> {
     )
 }
 
-/// Shows `apply` the state of a group with everything in its log. With a node and a batch the group becomes that of the
-/// node alone, with what `apply` has changed; else nothing does.
+/// Calls `apply` with the state of a group after its whole log is applied. Given a node and a batch, that node becomes
+/// the only member of the group, and the changes of `apply` are kept. Otherwise nothing changes.
 fn change<T>(
     store: &Store,
     group: GroupId,
@@ -437,7 +437,7 @@ fn change<T>(
     Ok(applied)
 }
 
-/// Asks again for a while.
+/// Retries a request for a limited time.
 async fn patiently<T>(ask: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
     let until = Instant::now() + RESPONSE_WAIT_MAX;
     loop {

@@ -1,8 +1,8 @@
 //! A datacenter that was added to a running cluster (`meridian dc add`): it begins by copying the metadata of the
-//! others, and becomes a member when that is complete. One that was founded again after all of its disks were lost
-//! begins in the same way.
+//! others, and becomes a member when that is complete. A datacenter that was founded again after all of its disks were
+//! lost begins in the same way.
 //!
-//! The copy itself is replication's. Invariants: no client is served before it is committed that the partitions are
+//! Replication performs the copy itself. Invariants: no client is served before it is committed that the partitions are
 //! incomplete; the datacenter becomes a member only when every partition has been copied.
 
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::server::JOIN_WAIT_MS_MAX;
 
 /// The pause before the copy is requested again, while a group of this datacenter has no leader.
 const BEGIN_PAUSE: Duration = Duration::from_millis(500);
-/// How often a node looks whether the copy is complete.
+/// How often a node checks whether the copy is complete.
 const COMPLETE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns once this datacenter has committed that it copies the others, if it joins or has lost its disks.
@@ -41,7 +41,8 @@ pub(super) async fn begin(replication: &Replication) -> Result<()> {
     }
 }
 
-/// Makes this datacenter a member when it has copied all partitions. Ends then, or at once if it does not join.
+/// Makes this datacenter a member when it has copied all partitions. Returns then, or at once if the datacenter does
+/// not join.
 pub(super) async fn finish(replication: Replication, own: DatacenterName) {
     while replication.own_state() == DatacenterState::Joining {
         tokio::time::sleep(COMPLETE_LOOK_INTERVAL).await;

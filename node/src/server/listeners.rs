@@ -1,5 +1,5 @@
-//! The sockets of a node's ports. All are bound before anything is started, so that a taken port fails the start with
-//! its number.
+//! The sockets of a node's ports. All are bound before anything is started, so that a port in use fails the start with
+//! an error that names the port.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use crate::address::Address;
 use crate::client::UsageError;
 use crate::config::{ConfigError, NodeConfig, field};
 
-/// For the other nodes of the cluster.
+/// The listeners for the other nodes of the cluster.
 pub(super) struct NodeListeners {
     pub grpc: TcpListener,
     pub bulk: TcpListener,

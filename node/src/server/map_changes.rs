@@ -1,11 +1,11 @@
-//! Brings changes of the cluster map to all parts of a running node: certificates, links, the sources of replication,
+//! Applies changes of the cluster map to all parts of a running node: certificates, links, the sources of replication,
 //! and the raft groups.
 //!
-//! It decides nothing: the map is what the control group has committed, of this datacenter and of the others, and the
-//! catalog says which datacenters there are.
+//! This module makes no decisions. The control group commits the maps of this datacenter and of the others, and the
+//! catalog defines which datacenters exist.
 //!
-//! Invariant: a change that can't be taken over is logged and tried again with the next one, and the parts keep what
-//! they had.
+//! Invariant: a change that can't be applied is logged and retried with the next change, and the parts keep their
+//! previous state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::links::DatacenterLinks;
 use crate::secrets::SecretExchange;
 use crate::server::replication::{peer_datacenter, peer_node};
 
-/// How often a node looks whether the catalog names other datacenters.
+/// How often a node checks whether the catalog names other datacenters.
 const CATALOG_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The parts that follow the map.
@@ -58,7 +58,7 @@ impl MapChanges {
                 tracing::error!(%error, "a change of the cluster map is not taken over");
             }
             is_first = false;
-            // The catalog has no notice of its own: an unchanged one costs nothing.
+            // The catalog sends no notification, so it is polled. Polling an unchanged catalog costs nothing.
             match tokio::time::timeout(CATALOG_LOOK_INTERVAL, changed.changed()).await {
                 Ok(Ok(())) | Err(_) => {}
                 Ok(Err(_)) => return,
@@ -66,7 +66,7 @@ impl MapChanges {
         }
     }
 
-    /// Takes the catalog's rows of the datacenters, if the catalog has applied anything since `applied`. Returns
+    /// Adopts the catalog's rows of the datacenters, if the catalog has applied anything since `applied`. Returns
     /// whether any is new.
     fn learn_datacenters(&mut self, applied: &mut Option<u64>) -> bool {
         let now = self.meta.applied(PartitionId::CATALOG).ok();
@@ -87,7 +87,7 @@ impl MapChanges {
     async fn take_over(&self, replication: &Replication) -> Result<()> {
         let datacenters = self.map.datacenters();
         let (own, others) = datacenters.split_first().expect("the own datacenter is configured");
-        // First, so that a new node is let in when it is called, and a removed one is not.
+        // Do this first, so that a new node is admitted when it is called, and a removed node is not.
         self.members.forget(self.map.forgotten_certificates());
         self.members.replace(self.map.certificates(), self.map.removed_certificates());
         self.secrets.set_nodes(self.map.accepted());

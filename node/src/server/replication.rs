@@ -22,7 +22,7 @@ use crate::server::tasks::Tasks;
 /// All rows and needles are compared with another datacenter within this time.
 const COMPARISON_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
-/// What the phase before has prepared: peers were already queried with it.
+/// The parts that the previous phase has prepared, and already used to query peers.
 pub(super) struct ReplicationParts {
     pub config: ReplicationConfig,
     pub service: ReplicationService,

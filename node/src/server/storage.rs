@@ -14,10 +14,10 @@ use crate::feature_level;
 use crate::identity::METADATA;
 use crate::server::ProcessMemory;
 
-/// Most files of volumes that are open while they are idle.
+/// Maximum number of idle volume files that stay open.
 const VOLUME_FILES_OPEN_MAX: u64 = 16_384;
 
-/// What a node keeps on its disk. Cheap to clone.
+/// The state that a node keeps on its disk. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Storage {
     pub clock: Arc<HybridClock>,

@@ -31,9 +31,9 @@ use crate::secrets::{self, SecretExchange};
 use crate::server::storage::Storage;
 use crate::usage_figures;
 
-/// Reading the usage of all buckets for so long has no consequences.
+/// If reading the usage of all buckets takes at most this long, no pause follows.
 const USAGE_READ_SHORT: Duration = Duration::from_millis(50);
-/// The pause after a longer reading, as a multiple of the time above that.
+/// The pause after a longer read, as a multiple of the time above `USAGE_READ_SHORT`.
 const USAGE_PAUSE_FACTOR: u32 = 20;
 
 /// What the REST port reports of this node.
@@ -57,7 +57,7 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Says what to do when a raft group can't decide any more because most of its members are silent.
+    /// Advice for the operator when a raft group can't make progress because most of its members are silent.
     fn lost_majority(&self) -> Option<String> {
         let map = self.control.map()?;
         let live: BTreeSet<NodeId> = self.gossip.live().iter().map(|member| member.node).collect();
@@ -71,18 +71,19 @@ impl View {
         (!names.is_empty()).then(|| format!("too few nodes are left to decide anything: start {names}; {advice}"))
     }
 
-    /// What is free on this node's disk.
+    /// The free space on this node's disk.
     fn free_bytes(&self) -> Option<u64> {
         meridian_env::free_bytes(&self.config.data.join("volumes")).ok()
     }
 
-    /// What is free, if that is too little for a new volume.
+    /// The free space, if it is too small for a new volume.
     fn too_little_free(&self) -> Option<u64> {
         self.free_bytes().filter(|free| *free < PLACEMENT_FREE_BYTES_MIN)
     }
 
-    /// Updates the usage of buckets in `/metrics`. With many buckets that takes long, and anybody may read `/metrics`:
-    /// so one request at a time does it, with pauses, and others get the last figures.
+    /// Updates the usage of buckets in `/metrics`. With many buckets that takes long, and any client may read
+    /// `/metrics`. So only one request at a time updates the usage, with pauses, and other requests get the last
+    /// values.
     fn show_usage(&self) {
         let Some(mut due) = self.usage_due.try_lock() else { return };
         let begun = Instant::now();
@@ -141,7 +142,7 @@ impl NodeView for View {
                 None => "the control group has no leader yet, or no volume is writable".to_owned(),
             });
         }
-        // A follower without a majority goes on to name the last leader.
+        // A follower without a majority continues to report the last leader.
         missing.extend(self.lost_majority());
         Readiness { ready: missing.is_empty(), missing }
     }

@@ -1,8 +1,8 @@
 //! Writes that become visible together and are replayed together.
 //!
-//! Invariants: a batch lies in the WAL as one record, so that recovery has all of it or nothing; keys are encoded
-//! when they are added, so a batch must not be kept across the installation of a snapshot into its group (both are
-//! done by the one owner of the group's state).
+//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing; keys are encoded
+//! when they are added, so a batch must not be kept across the installation of a snapshot into its group (both are done
+//! by the one owner of the group's state).
 
 use meridian_index::kv::WriteSet;
 use rocksdb::WriteBatch;
@@ -20,7 +20,7 @@ pub enum Column {
     Log,
 }
 
-/// A batch of RocksDB with the rows of states that it changes, which `empty_ranges` must know.
+/// A RocksDB batch, and the state rows that it changes. `empty_ranges` needs those rows.
 #[derive(Default)]
 pub(crate) struct Writes {
     pub(crate) batch: WriteBatch,

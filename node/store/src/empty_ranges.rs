@@ -1,16 +1,16 @@
-//! Ranges of keys that are known to have no rows, so that scans go around them.
+//! Ranges of keys that are known to have no rows, so that scans skip them.
 //!
 //! A deleted row stays in RocksDB's write buffer and tables until they are compacted, and a scan needs about a
 //! microsecond or two to pass it. Each listing of a queue, whose entries are written and deleted in order, would pass
-//! all entries that were ever deleted. Therefore a scan that has passed many deleted rows between two others has the
-//! range between them recorded (`Known::learn`). A row that is written there later splits the range, and its deletion
-//! joins the parts again.
+//! all entries that were ever deleted. Therefore a scan that has passed many deleted rows between two others records
+//! the range between them (`Known::learn`). A row that is written there later splits the range, and its deletion joins
+//! the parts again.
 //!
-//! This is only a memory of scans: it is lost with the process, and limited to `RANGES_MAX` ranges for each group.
+//! This is only a cache: it is lost with the process, and limited to `RANGES_MAX` ranges for each group.
 //!
 //! Invariants: while the lock of `groups` is free, no range contains a visible row. Therefore a row leaves its range
-//! before it becomes visible, a deleted row joins one after that, and a view takes its snapshot together with the
-//! ranges. The rows of a group are written by one thread at a time.
+//! before it becomes visible, a deleted row joins a range only after the deletion is visible, and a view takes its
+//! snapshot together with the ranges. The rows of a group are written by one thread at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use parking_lot::{RwLock, RwLockReadGuard};
 
 /// Most ranges of a group. More would make writes slower: they copy the list if a view uses it.
 const RANGES_MAX: usize = if cfg!(test) { 8 } else { 256 };
-/// How long a scan waits for the writes that are running, and new ones wait for it, before it gives up recording a
-/// range.
+/// How long a scan waits for running writes before it gives up recording a range. New writes wait for the scan
+/// meanwhile.
 const WRITES_WAIT_MAX: Duration = Duration::from_millis(20);
 
 type Prefix = [u8; 4];
@@ -103,7 +103,7 @@ impl EmptyRanges {
 /// A row that a batch writes or deletes.
 #[derive(Debug)]
 pub(crate) struct Change {
-    /// As RocksDB has it.
+    /// The key as stored in RocksDB.
     pub(crate) key: Vec<u8>,
     pub(crate) deleted: bool,
 }
@@ -118,7 +118,7 @@ impl Change {
 #[derive(Default)]
 struct Group {
     ranges: Arc<EmptyRanges>,
-    /// What a scan has found empty and now checks again; not for views.
+    /// The ranges that a scan has found empty and is now checking again. Views do not use them.
     checked: Option<EmptyRanges>,
 }
 
@@ -193,7 +193,7 @@ impl Known {
     }
 
     /// Records a range that a scan has found empty. Rows may have been written since the snapshot of that scan, so
-    /// `visit_rows` looks again: it calls its argument with the key of each row that is in the range now, until that
+    /// `visit_rows` checks again. It calls its argument with the key of each row that is in the range now, until that
     /// returns false, and returns whether it could read them. Rows that are written meanwhile split the range as usual.
     pub(crate) fn learn(
         &self,
@@ -202,7 +202,7 @@ impl Known {
         visit_rows: impl FnOnce(&mut dyn FnMut(&[u8]) -> bool) -> bool,
     ) {
         {
-            // A write that is running might have looked at the ranges before, and be visible only after the check.
+            // A write that is running might have read the ranges earlier, and become visible only after the check.
             let Some(_no_writes) = self.writes.try_write_for(WRITES_WAIT_MAX) else { return };
             let mut groups = self.groups.write();
             let group = groups.entry(prefix).or_default();

@@ -45,7 +45,7 @@ impl Slot {
     }
 }
 
-/// A key as RocksDB has it.
+/// A key as stored in RocksDB.
 pub(crate) fn key(prefix: [u8; 4], row: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(prefix.len() + row.len());
     key.extend_from_slice(&prefix);
@@ -73,7 +73,7 @@ pub(crate) struct Engine {
     /// The last sequence number that a finished sync covers.
     synced: Mutex<u64>,
     hook: Option<SyncHook>,
-    /// Syncs wait here while the disk is full: a log that finds no space fails the store.
+    /// Syncs wait here while the disk is full: a WAL write that runs out of space fails the store.
     pub(crate) room: Option<Arc<DiskRoom>>,
 }
 

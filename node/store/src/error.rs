@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use crate::GroupId;
 
-/// An error of the store. Cheap to clone: one failed sync is the result of many waiters.
+/// An error of the store. Cheap to clone: one failed sync is reported to many waiters.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
     #[error("{action}: {source}")]
     Rocks { action: &'static str, source: rocksdb::Error },
     #[error("{action} {}: {source}", .path.display())]
     File { action: &'static str, path: PathBuf, source: Arc<io::Error> },
-    /// Bytes that had been synced no longer read back (cut-torn-tail-only). The node must not vote with what is left.
+    /// Bytes that had been synced no longer read back (cut-torn-tail-only). The node must not vote with the remaining
+    /// data.
     #[error("write-ahead log {} is damaged at byte {offset}: {reason}", .path.display())]
     WalDamaged { path: PathBuf, offset: u64, reason: String },
     /// A write or a sync failed earlier; nothing is acknowledged until the store is opened again

@@ -1,4 +1,4 @@
-//! The group commit: one thread makes durable what all groups wait for.
+//! The group commit: one thread syncs the writes of all groups.
 //!
 //! While one sync runs, further waiters gather; the next sync serves all of them. Without waiters nothing is synced.
 //!
@@ -15,7 +15,8 @@ use parking_lot::{Condvar, Mutex};
 use crate::StoreError;
 use crate::engine::Engine;
 
-/// Called once with whether all that was written before is durable. Runs on the flusher's thread: it must be quick.
+/// Called once with the result of the sync that covers all earlier writes. Runs on the flusher's thread: it must be
+/// quick.
 pub(crate) type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 #[derive(Default)]
@@ -52,7 +53,7 @@ impl Flusher {
             return done(Err(StoreError::Closed));
         }
         waiting.callbacks.push(done);
-        // A thread in the middle of a sync looks at the queue again before it sleeps: this wakes only a sleeping one.
+        // A thread in the middle of a sync checks the queue again before it sleeps: this wakes only a sleeping one.
         self.queue.changed.notify_one();
     }
 }
@@ -62,7 +63,8 @@ impl Drop for Flusher {
         self.queue.waiting.lock().stopping = true;
         self.queue.changed.notify_one();
         let Some(thread) = self.thread.take() else { return };
-        // The last handle of a store may die inside a callback; a thread can't join itself, and it is about to end.
+        // The last handle of a store may be dropped inside a callback; a thread can't join itself, and it is about to
+        // end.
         if thread.thread().id() != thread::current().id() && thread.join().is_err() {
             tracing::error!("the sync thread panicked");
         }
@@ -86,7 +88,7 @@ fn run(engine: &Engine, queue: &Queue) {
             done(synced.clone());
         }
     }
-    // A clean close leaves nothing behind for recovery to guess about. A store that failed has said so already.
+    // A clean close syncs, so that recovery finds no unsynced tail. A failed store has reported its error already.
     if let Err(error) = engine.sync() {
         tracing::warn!(%error, "closed without a last sync");
     }

@@ -4,7 +4,7 @@
 //! old slot and writes the caller's own rows in one batch. What a crash left in the unused slot is dropped when the
 //! store is opened (`engine`), and before the next installation.
 //!
-//! Invariants: at most one installation a group; readers see the old state until `finish`; views made before it keep
+//! Invariants: at most one installation per group; readers see the old state until `finish`; views made before it keep
 //! the old state for as long as they live.
 
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::engine::{Engine, Slot, key};
 use crate::store::Installing;
 use crate::{GroupId, StoreError};
 
-/// A batch is written when it has grown to this: large enough to be cheap, small against a write buffer.
+/// A batch is written when it has grown to this size: large enough to be cheap, and small compared to a write buffer.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Rows on their way into a group's state. Dropped without `finish`, it leaves the state as it was.
+/// Rows that are being installed as a group's state. Dropped without `finish`, it leaves the state as it was.
 pub struct Installation {
     engine: Arc<Engine>,
     group: GroupId,

@@ -1,6 +1,6 @@
 //! The memory that all stores of one process share.
 //!
-//! `meridian dev` runs a whole cluster in one process: without one budget each store would take its own.
+//! `meridian dev` runs a whole cluster in one process: without one budget each store would allocate its own.
 
 use rocksdb::{Cache, WriteBufferManager};
 

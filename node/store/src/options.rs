@@ -1,8 +1,8 @@
 //! How RocksDB is set up.
 //!
 //! Invariants: the WAL is on for every write and is replayed with no tolerance at all (cut-torn-tail-only): `wal` has
-//! cut a torn end before RocksDB looks. The WAL is written to the file at a sync, not at each write, so that a sync is
-//! one write and one fdatasync for all groups.
+//! truncated a torn end before RocksDB opens the log. The WAL is written to the file at a sync, not at each write, so
+//! that a sync is one write and one fdatasync for all groups.
 
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, DBCompressionType, DBRecoveryMode, Options};
 
@@ -15,11 +15,11 @@ const STATE_WRITE_BUFFER_BYTES: usize = 32 << 20;
 const LOG_WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// Small, because a node has three columns and a process may run nine nodes.
 const ARENA_BLOCK_BYTES: usize = 256 << 10;
-/// Bounds the replay at start and the disk that idle columns pin.
+/// Bounds the replay at start and the disk space that idle columns pin.
 const WAL_BYTES_MAX: u64 = 128 << 20;
 const OPEN_FILES_MAX: i32 = 512;
 const BACKGROUND_JOBS_MAX: i32 = 2;
-/// Of a write buffer's size, what its filter of keys may take.
+/// The share of a write buffer's size that its key filter may use.
 const MEMTABLE_FILTER_SHARE: f64 = 0.02;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 const BLOCK_BYTES: usize = 8 << 10;
@@ -56,7 +56,8 @@ fn column(memory: &SharedMemory, write_buffer_bytes: usize) -> Options {
     table.set_block_cache(&memory.cache);
     table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
-    // In one block, the filter of a large table would fit no shard of the cache, and each look-up read it (ADR 0116).
+    // As a single block, the filter of a large table would not fit a cache shard, and every lookup would read it (ADR
+    // 0116).
     table.set_partition_filters(true);
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_cache_index_and_filter_blocks(true);
@@ -75,8 +76,8 @@ pub(crate) fn own_column(memory: &SharedMemory) -> Options {
 
 pub(crate) fn state_column(memory: &SharedMemory) -> Options {
     let mut options = column(memory, STATE_WRITE_BUFFER_BYTES);
-    // Each mutation looks for rows that are mostly not there (its request, a fence, the key): a filter over the write
-    // buffer spares the walk through its skip list.
+    // Each mutation looks up rows that usually do not exist (its request, a fence, the key). A filter over the write
+    // buffer avoids the search in its skip list.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     options.set_bottommost_compression_type(DBCompressionType::Zstd);

@@ -14,9 +14,9 @@ use crate::empty_ranges::{EmptyRange, EmptyRanges};
 use crate::engine::{Engine, key};
 
 const PREFIX_LENGTH: usize = 4;
-/// A scan that had to pass more deleted rows than this between two others has the range recorded.
+/// A scan that had to pass more deleted rows than this between two others records the range.
 const PASSED_MAX: u64 = if cfg!(test) { 4 } else { 32 };
-/// Going around a recorded range takes a new iterator, which costs as much as passing this many deleted rows.
+/// Skipping a recorded range requires a new iterator, which costs as much as passing this many deleted rows.
 const RANGE_EFFORT: u64 = 16;
 
 /// What a scan reads: the rows under one prefix.
@@ -26,14 +26,14 @@ pub(crate) struct Rows<'s> {
     pub(crate) prefix: [u8; 4],
     /// `None` reads the rows as they are now.
     pub(crate) snapshot: Option<&'s Snapshot<'s>>,
-    /// Without rows in this snapshot.
+    /// The ranges that have no rows in this snapshot.
     pub(crate) empty: Arc<EmptyRanges>,
     /// Whether to record what turns out to be empty.
     pub(crate) learns: bool,
 }
 
 impl<'s> Rows<'s> {
-    /// A group's state as it is now, for a caller that alone changes it.
+    /// A group's state as it is now, for the only writer of that state.
     pub(crate) fn live(engine: &'s Engine, prefix: [u8; 4]) -> Self {
         let ((), empty) = engine.empty.pin(prefix, || ());
         Self { engine, column: Column::State, prefix, snapshot: None, empty, learns: true }
@@ -112,7 +112,7 @@ impl<'s> Rows<'s> {
         rows.status()
     }
 
-    /// Has `range` recorded, where no row was found.
+    /// Records `range`, in which no row was found.
     fn learn(&self, range: EmptyRange) {
         let (start, end) = (range.start.to_vec(), range.end.clone());
         self.engine.empty.learn(self.prefix, range, |take| {
@@ -120,7 +120,7 @@ impl<'s> Rows<'s> {
             let read = now.forward_keys(start, &end, &mut |row, _| {
                 if take(&key(self.prefix, row)) { Step::Next } else { Step::Stop }
             });
-            read.is_ok() // the error will meet a reader who needs the rows
+            read.is_ok() // a reader that needs the rows will get the error
         });
     }
 }
@@ -129,7 +129,7 @@ impl<'s> Rows<'s> {
 struct Passed {
     /// RocksDB's counters of this thread.
     counters: PerfContext,
-    /// The first key behind the last row.
+    /// The first key after the last row.
     start: Vec<u8>,
     deleted: u64,
     ranges: u64,

@@ -1,7 +1,7 @@
-//! The store of a node: open, write, sync, look.
+//! The store of a node: open, write, sync, read.
 //!
 //! Invariants: a write is atomic and visible when it returns, and durable when a `sync` that was requested afterwards
-//! says so; writes become durable in the order in which they were made, for all groups are in one WAL.
+//! reports success; writes become durable in the order in which they were made, because all groups share one WAL.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -72,12 +72,12 @@ pub struct StoreStats {
 }
 
 impl Store {
-    /// Opens the store in the directory `path`, or makes it. A torn end of the WAL is cut; anything else that does not
-    /// read back is an error, and the files are left as they are.
+    /// Opens the store in the directory `path`, or creates it. A torn end of the WAL is truncated. Any other unreadable
+    /// data is an error, and the files are left as they are.
     ///
     /// # Errors
-    /// `StoreError::WalDamaged` for damage that is no torn end (cut-torn-tail-only), `StoreError::Rocks` for what
-    /// RocksDB finds.
+    /// `StoreError::WalDamaged` for damage that is not a torn end (cut-torn-tail-only), `StoreError::Rocks` for errors
+    /// that RocksDB detects.
     pub fn open(path: &Path, memory: &SharedMemory) -> Result<Self, StoreError> {
         Self::open_with(path, memory, None)
     }
@@ -121,7 +121,7 @@ impl Store {
     /// Writes a batch: visible at once, durable after the next `sync`.
     ///
     /// # Errors
-    /// `StoreError` when the store fails or has failed; it then takes no more writes.
+    /// `StoreError` when the store fails or has failed; it then accepts no more writes.
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
         self.inner.engine.write(batch.writes)
     }
@@ -190,7 +190,7 @@ impl Store {
         self.rows(column, group).backward(start, end, visit).map_err(StoreError::rocks("scan rows"))
     }
 
-    /// Read by one iterator, which sees one moment.
+    /// The rows are read by one iterator, which sees one point in time.
     fn rows(&self, column: Column, group: GroupId) -> Rows<'_> {
         let engine = &self.inner.engine;
         let prefix = engine.prefix(column, group);

@@ -1,9 +1,9 @@
 //! Reads of one group's state: as of one moment (`GroupView`), or as it is now (`LiveView`).
 //!
-//! Neither waits for anything: whether a view is recent enough is the raft crate's question.
+//! Neither waits for anything. The raft crate decides whether a view is recent enough.
 //!
 //! Invariants: a `GroupView` never changes, whatever is applied or installed meanwhile. It keeps RocksDB from dropping
-//! overwritten rows of all groups, so it is for a request and not for keeping.
+//! overwritten rows of all groups, so it should not outlive a request.
 
 use std::sync::Arc;
 
@@ -116,7 +116,7 @@ impl KvRead for GroupView {
     }
 }
 
-/// A group's state as it is at each read. For the one owner of the state, which alone changes it.
+/// A group's state as it is at each read. For the owner of the state, which is its only writer.
 #[derive(Clone)]
 pub struct LiveView {
     engine: Arc<Engine>,

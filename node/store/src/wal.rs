@@ -1,11 +1,14 @@
-//! Decides, before RocksDB looks, whether the write-ahead log ends in a torn write or is damaged (cut-torn-tail-only).
+//! Decides, before RocksDB opens it, whether the write-ahead log ends in a torn write or is damaged
+//! (cut-torn-tail-only).
 //!
-//! RocksDB's own tolerance is too wide: a flipped length in the last block of a log passes for its end, and all behind
-//! it is dropped in silence. So RocksDB is opened with no tolerance, and this module cuts a torn end first.
+//! RocksDB's own tolerance is too wide: a flipped length in the last block of a log is treated as the end of the log,
+//! and everything after it is silently dropped. So RocksDB is opened with no tolerance, and this module cuts a torn end
+//! first.
 //!
-//! What distinguishes a torn end from damage: each sync first writes a *mark* that says up to which sequence number the
-//! sync before it had made the log durable. Behind a torn end there may still be whole records (the kernel writes pages
-//! of an unsynced tail in any order), but no mark there covers what is missing. Where one does, synced bytes are gone.
+//! Marks distinguish a torn end from damage. Each sync first writes a *mark* with the sequence number up to which the
+//! previous sync made the log durable. Whole records may still follow a torn end, because the kernel writes the pages
+//! of an unsynced tail in any order. But no mark in those records covers the missing data. If a mark does cover it,
+//! synced bytes are lost.
 //!
 //! ```text
 //! log file   = blocks of 32 KiB; a record that does not fit is split into fragments
@@ -16,8 +19,8 @@
 //!
 //! The identity keeps a client from planting a mark in a row that it stores.
 //!
-//! Invariants: only the end of the last log file that holds a whole record is ever cut, and only behind one; nothing
-//! is cut where a mark proves that it had been synced; a log that fails is left untouched.
+//! Invariants: only the end of the last log file that holds a whole record is ever cut, and only after a whole record;
+//! nothing is cut where a mark proves that it had been synced; a log that fails the check is left untouched.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -50,7 +53,7 @@ pub(crate) struct SyncMark {
 }
 
 impl SyncMark {
-    /// Of the store at `path`, whose identity RocksDB drew when it made it.
+    /// Loads the identity of the store at `path`. RocksDB generated it when it created the store.
     pub(crate) fn load(path: &Path) -> Result<Self, StoreError> {
         let file = path.join("IDENTITY");
         let text = fs::read_to_string(&file).map_err(StoreError::file("read", &file))?;
@@ -67,7 +70,7 @@ impl SyncMark {
         Self { prefix }
     }
 
-    /// Says that everything up to `sequence` is durable.
+    /// Encodes a mark that states that everything up to `sequence` is durable.
     pub(crate) fn encode(&self, sequence: u64) -> Vec<u8> {
         let mut mark = self.prefix.to_vec();
         mark.extend_from_slice(&sequence.to_le_bytes());
@@ -101,7 +104,7 @@ enum FragmentKind {
 struct Fragment<'b> {
     kind: FragmentKind,
     payload: &'b [u8],
-    /// With its header.
+    /// The size, including the header.
     size: usize,
 }
 
@@ -128,13 +131,13 @@ fn fragment(bytes: &[u8]) -> Result<Fragment<'_>, &'static str> {
     Ok(Fragment { kind, payload: &checked[1..], size })
 }
 
-/// Where the whole records of a log file end, and why there.
+/// Where the whole records of a log file end, and the reason.
 #[derive(Debug, Default)]
 struct Scan {
-    /// Behind the last whole record.
+    /// The offset after the last whole record.
     end: u64,
     last_sequence: Option<u64>,
-    /// Where the first byte lies that is no record, and what is wrong with it.
+    /// The offset of the first byte that belongs to no valid record, and what is wrong with it.
     damage: Option<(u64, &'static str)>,
 }
 
@@ -216,8 +219,8 @@ fn last_sequence(head: &[u8]) -> Option<u64> {
     (count > 0).then(|| first.saturating_add(u64::from(count) - 1))
 }
 
-/// The greatest sequence number of the marks behind `damage`. Since a length there may be wrong, every offset of a
-/// block is tried as the start of a fragment until one fits.
+/// The greatest sequence number of the marks after `damage`. Since a length there may be wrong, every offset of a block
+/// is tried as the start of a fragment until one fits.
 fn marks_behind(file: &File, damage: u64, mark: &SyncMark) -> io::Result<Option<u64>> {
     let mut block = Box::new([0; BLOCK_SIZE]);
     let mut greatest = None;
@@ -275,7 +278,7 @@ pub(crate) fn check_and_cut(directory: &Path) -> Result<(), StoreError> {
         if let Some((offset, reason)) = found.damage {
             let damaged = || StoreError::WalDamaged { path: path.clone(), offset, reason: reason.to_owned() };
             let synced = marks_behind(&file, offset, &mark).map_err(StoreError::file("read", path))?;
-            // With no batch before the damage in this file it is unknown which one is missing: any mark condemns it.
+            // If no batch precedes the damage in this file, the missing batch is unknown, so any mark proves data loss.
             let lost = found.last_sequence.map_or(0, |last| last.saturating_add(1));
             if !is_end || synced.is_some_and(|synced| synced >= lost) {
                 return Err(damaged());

@@ -1,6 +1,6 @@
 //! Sends spans to a receiver of OTLP over gRPC, in batches, by a thread of OpenTelemetry's SDK.
 //!
-//! Invariants: the queue of the SDK is bounded, and what does not fit is dropped; a batch has a deadline.
+//! Invariants: the queue of the SDK is bounded, and spans that do not fit are dropped; a batch has a deadline.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const SERVICE: &str = "meridian";
 type SdkTracer = <SdkTracerProvider as TracerProvider>::Tracer;
 pub(crate) type SdkSpan = <SdkTracer as opentelemetry::trace::Tracer>::Span;
 
-/// Where spans are sent, and how many requests have them.
+/// Where spans are sent, and how many requests are traced.
 #[derive(Debug, Clone)]
 pub struct TracesConfig {
     /// `http://` or `https://`, without a path.
@@ -100,7 +100,7 @@ impl Exporter {
         (span, context)
     }
 
-    /// Sends what waits. Blocks for as long as a batch may take.
+    /// Sends the queued spans. Blocks at most for the deadline of a batch.
     pub fn shutdown(&self) {
         if let Err(error) = self.provider.shutdown() {
             tracing::debug!(%error, "the last spans were not sent");

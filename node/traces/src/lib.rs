@@ -9,7 +9,7 @@
 //! datacenter continues a trace that its own task has not begun, and a request that is not sampled must cost nothing.
 //!
 //! Invariants: without an endpoint, or for a request that is not sampled, no span allocates or reads a clock; spans
-//! never delay a request, and those that a receiver does not take in time are dropped.
+//! never delay a request, and those that a receiver does not accept in time are dropped.
 
 mod exporter;
 mod sampling;

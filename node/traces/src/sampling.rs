@@ -15,7 +15,7 @@ const MILLION: u64 = 1_000_000;
 
 /// Decides for each request.
 pub(crate) struct Sampling {
-    /// Of a million requests.
+    /// The number of traced requests per million.
     share: u64,
     requests: AtomicU64,
     demanded: AtomicU64,
@@ -28,7 +28,7 @@ impl Sampling {
         Self { share, requests: AtomicU64::new(0), demanded: AtomicU64::new(0), started: Instant::now() }
     }
 
-    /// A client that traces its request decides; otherwise the share does, evenly.
+    /// If a client traces its request, the client decides. Otherwise the configured share is sampled, evenly spaced.
     pub fn takes(&self, client: Option<TraceParent>) -> bool {
         match client {
             Some(client) => client.is_sampled && self.takes_demanded(self.started.elapsed().as_secs()),

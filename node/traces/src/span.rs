@@ -17,7 +17,7 @@ tokio::task_local! {
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Arc<Exporter>>);
 
-/// Something that takes time; it ends when it is dropped. The default measures nothing.
+/// A timed operation, which ends when the span is dropped. The default measures nothing.
 #[derive(Default)]
 pub struct Span(Option<Box<Active>>);
 
@@ -39,7 +39,7 @@ impl Tracer {
     /// Must be called on the runtime.
     ///
     /// # Errors
-    /// The endpoint or its authorities can't be used. A receiver that does not respond is no error.
+    /// The endpoint or its authorities can't be used. A receiver that does not respond is not an error.
     pub fn start(config: &TracesConfig) -> Result<Self, TracesError> {
         Exporter::start(config).map(|exporter| Self(Some(Arc::new(exporter))))
     }
@@ -62,7 +62,7 @@ impl Tracer {
         self.0.as_ref().map_or_else(Span::default, span)
     }
 
-    /// Sends the spans that wait, for a limited time.
+    /// Sends the queued spans, for a limited time.
     pub async fn shutdown(&self) {
         let Some(exporter) = self.0.clone() else { return };
         if let Err(error) = tokio::task::spawn_blocking(move || exporter.shutdown()).await {
@@ -104,7 +104,7 @@ impl Span {
         }
     }
 
-    /// Marks it as failed.
+    /// Marks the span as failed.
     pub fn fail(&mut self, reason: impl fmt::Display) {
         if let Some(active) = &mut self.0 {
             active.span.set_status(Status::error(reason.to_string()));

@@ -22,7 +22,7 @@ const FIELDS_MAX: usize = 256;
 /// Most bytes that are read before the file begins. The last piece of the body may exceed it.
 const AHEAD_SIZE_MAX: u64 = 128 << 10;
 
-/// What a stream of a body's bytes fails with.
+/// The error type of a body's byte stream.
 pub type StreamError = Box<dyn Error + Send + Sync>;
 /// The bytes of a form's file.
 pub type FileStream = Pin<Box<dyn Stream<Item = Result<Bytes, StreamError>> + Send>>;
@@ -39,7 +39,7 @@ pub struct Form {
 /// Why a form could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FormError {
-    /// Also the error of a body that failed: its stream knows why.
+    /// Also returned if the body itself failed. The body's stream has the cause.
     #[error("the body is not well-formed multipart/form-data")]
     Malformed(#[source] Option<multer::Error>),
     #[error("the fields before the file are too large or too many")]
@@ -131,7 +131,7 @@ impl Search {
     }
 }
 
-/// A body that fails once the search for the file is over.
+/// A body that fails once the search for the file has exceeded its limit.
 struct Searched<S> {
     body: S,
     search: Arc<Search>,

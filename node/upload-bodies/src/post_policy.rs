@@ -80,7 +80,7 @@ impl PostPolicy {
         for condition in conditions {
             condition_of(condition, &mut read)?;
         }
-        // One before 1970 has expired too.
+        // A policy that expires before 1970 counts as expired too.
         Ok(Self { expires_unix_ms: u64::try_from(expires.as_millisecond()).unwrap_or(0), conditions: read })
     }
 
@@ -175,7 +175,7 @@ fn listed(items: &[Value]) -> Result<Condition, PolicyError> {
     }
 }
 
-/// S3 accepts `\$` for a dollar sign in a policy, which is no escape of JSON.
+/// S3 accepts `\$` for a dollar sign in a policy, which is not a valid JSON escape.
 fn without_escaped_dollars(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut letters = text.chars().peekable();

@@ -83,7 +83,7 @@ pub(crate) enum Verb {
         offset: u64,
         length: u64,
     },
-    /// The response is the deleted needles behind the first `skip` ones, encoded.
+    /// The response is the deleted needles after the first `skip` ones, encoded.
     Deletes {
         skip: u64,
     },

@@ -77,7 +77,7 @@ pub(crate) struct PeerClient {
 
 impl PeerClient {
     /// # Errors
-    /// `Name` when the server name is not one.
+    /// `Name` when the server name is invalid.
     pub(crate) fn new(address: String, server_name: String, identity: &Identity) -> Result<Self, PeerError> {
         let name = ServerName::try_from(server_name.clone()).map_err(|_| PeerError::Name { name: server_name })?;
         Ok(Self {

@@ -1,9 +1,10 @@
 //! Slows the copies of repair while they delay clients.
 //!
-//! The appends of this node show what clients see: they use the same disks and links as the copies. While no copy runs,
-//! their latency is the reference. When it is clearly higher during copies, each piece is followed by a pause.
+//! The appends of this node show the latency that clients see: they use the same disks and links as the copies. While
+//! no copy runs, their latency is the reference. When it is clearly higher during copies, each piece is followed by a
+//! pause.
 //!
-//! Invariants: copies do not pause on a node without clients; they keep at least a fifth of the time.
+//! Invariants: copies do not pause on a node without clients; copies run at least a fifth of the time.
 
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ impl CopyPace {
         self.0.lock().appended(now, now - began);
     }
 
-    /// Waits until a copy may go on after a piece that began at this time.
+    /// Waits until a copy may continue after a piece that began at this time.
     pub(crate) async fn pause(&self, began: Instant) {
         let now = Instant::now();
         let until = self.0.lock().copied(now, now - began);
@@ -64,7 +65,7 @@ impl Pace {
         (self.recent, self.factor) = Default::default();
     }
 
-    /// Returns when the copy may go on.
+    /// Returns when the copy may continue.
     fn copied(&mut self, now: Instant, took: Duration) -> Instant {
         let (sum, count) = std::mem::take(&mut self.recent);
         let latencies = sum.checked_div(count).zip(self.usual);

@@ -1,9 +1,9 @@
 //! Copies of sealed volumes to this node: from the other replicas of the datacenter, and from mirrors in other
 //! datacenters where no replica is left.
 //!
-//! Which node gets a copy is decided above. Invariants: the deletes of a volume come before its bytes, and once more
-//! when these are here (`deletes-travel-first`); only whole, verified needles are kept; a copy in the making never
-//! counts.
+//! Higher layers decide which node gets a copy. Invariants: the deletes of a volume are copied before its bytes, and
+//! once more after the bytes have arrived (`deletes-travel-first`); only whole, verified needles are kept; an
+//! unfinished copy never counts as a replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +21,11 @@ use crate::replicas::{Inner, Replicas};
 
 /// Bytes of one piece of a copy; it holds the largest needle.
 const PIECE_SIZE_MAX: usize = 2 * NEEDLE_SPAN_MAX as usize;
-/// A piece may take so much longer than another call.
+/// A piece may take this much longer than another call.
 const PIECE_GRACE: Duration = Duration::from_secs(20);
 
-/// Reads the mirrors that other datacenters hold of this one's volumes. Errors are in words: they are only shown.
+/// Reads the mirrors that other datacenters hold of this datacenter's volumes. Errors are strings, because they are
+/// only displayed.
 #[async_trait]
 pub trait MirrorReader: Send + Sync + 'static {
     /// At most `size_max` bytes of a mirror's file; fewer at its end, and then perhaps none.
@@ -36,11 +37,11 @@ pub trait MirrorReader: Send + Sync + 'static {
         size_max: usize,
     ) -> Result<Bytes, String>;
 
-    /// The deletes of a mirror behind the first `skip` ones, encoded (`meridian_volume::decode_deletes`).
+    /// The deletes of a mirror after the first `skip` ones, encoded (`meridian_volume::decode_deletes`).
     async fn deletes(&self, volume: VolumeId, generation: FileGeneration, skip: usize) -> Result<Bytes, String>;
 }
 
-/// Who has a volume.
+/// A source from which a volume can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     Node(NodeId),
@@ -48,15 +49,15 @@ pub(crate) enum Source {
 }
 
 impl Replicas {
-    /// Names the reader of mirrors, once; until then only replicas of this datacenter are copied.
+    /// Sets the reader of mirrors, once; until then only replicas of this datacenter are copied.
     pub fn attach_mirrors(&self, mirrors: Arc<dyn MirrorReader>) {
         if self.inner.mirrors.set(mirrors).is_err() {
             tracing::error!("the reader of mirrors was set before");
         }
     }
 
-    /// Ends the replica of a sealed volume here as the registry says, and copies what is missing of it: all, where
-    /// there is none. The registry need not name this node as a holder yet. May be repeated.
+    /// Seals the local replica at the registry's length, and copies its missing bytes. Without a local replica it
+    /// copies the whole volume. The registry need not name this node as a holder yet. May be repeated.
     ///
     /// # Errors
     /// `NoSuchVolume` unless the registry has it sealed; `Unreadable` when no source has the bytes; `Volume`.
@@ -76,7 +77,7 @@ impl Replicas {
         }
     }
 
-    /// Adds to the replica here what these nodes have deleted, as far as they respond.
+    /// Applies the deletes of these nodes to the local replica. Nodes that do not respond are skipped.
     pub async fn take_deletes(&self, volume: VolumeId, holders: &[NodeId]) {
         let Some(placement) = self.inner.peers.placement(volume) else { return };
         for node in holders.iter().filter(|node| **node != self.node()) {
@@ -159,7 +160,7 @@ impl Inner {
         }
     }
 
-    /// The union of what all other replicas have deleted; the mirrors are queried where no replica responds.
+    /// Applies the union of the deletes of all other replicas. The mirrors are queried if no replica responds.
     async fn take_deletes(&self, placement: &Placement) -> Result<(), ReplicaError> {
         let (volume, mut reasons, mut is_known) = (placement.volume, Vec::new(), false);
         for source in self.sources(placement) {

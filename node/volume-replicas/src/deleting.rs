@@ -28,7 +28,7 @@ impl Replicas {
         keys: Vec<NeedleKey>,
         end_offset: u64,
     ) -> Result<(), ReplicaError> {
-        // Its files are gone, with everything in them.
+        // The files of a dropped volume are deleted already, with all their needles.
         if self.inner.peers.placement(volume).is_some_and(|placement| placement.stage == Stage::Dropped) {
             return Ok(());
         }
@@ -58,7 +58,7 @@ fn encode_keys(keys: &[NeedleKey]) -> Bytes {
     keys.iter().flat_map(|key| key.0.to_le_bytes()).collect()
 }
 
-/// None when the bytes are no list of at most `KEYS_IN_CALL_MAX` keys.
+/// None when the bytes are not a list of at most `KEYS_IN_CALL_MAX` keys.
 pub(crate) fn decode_keys(bytes: &[u8]) -> Option<Vec<NeedleKey>> {
     let (keys, rest) = bytes.as_chunks::<8>();
     let is_list = rest.is_empty() && keys.len() <= KEYS_IN_CALL_MAX;

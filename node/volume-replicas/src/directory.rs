@@ -1,4 +1,4 @@
-//! Where replicas are: the interface of this crate to the control group.
+//! The locations of replicas: the interface of this crate to the control group.
 
 use async_trait::async_trait;
 use meridian_types::{Epoch, FileGeneration, NodeId, ReplicaCode, VolumeId};

@@ -92,7 +92,7 @@ impl Replicas {
 impl Inner {
     async fn fence_at(&self, placement: &Placement, node: NodeId) -> FenceResponse {
         let is_live = self.peers.directory().is_none_or(|directory| directory.is_live(node));
-        // A node that gossip misses gets a shorter deadline, because W_data waits until the volume is sealed
+        // A node that gossip considers dead gets a shorter deadline, because W_data waits until the volume is sealed
         // (closed-before-watermark).
         let deadline = if is_live { self.config.timings.fence_max } else { self.config.timings.fence_silent_max };
         let report = if node == self.config.local.node {

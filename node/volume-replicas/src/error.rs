@@ -10,7 +10,7 @@ use crate::protocol::secondary::Refused;
 /// See the module.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// From the only replica, which is local.
+    /// An error of the only replica, which is local.
     #[error(transparent)]
     Volume(#[from] VolumeError),
     /// The append was not acknowledged; the needle may still be in the volume.

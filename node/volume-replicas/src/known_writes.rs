@@ -1,11 +1,11 @@
 //! The volumes in which this process knows the outcome of every write: no needle there was left by a failed one, so the
-//! search for such needles need not read the rows of all partitions for them (horizon-before-sweep).
+//! sweep for such needles need not read the rows of all partitions for these volumes (horizon-before-sweep).
 //!
-//! A volume is among them from its creation here, and again when a search of it begins. Every write whose outcome this
-//! process does not know removes it.
+//! A volume is added to the set when this process creates it, and again when a sweep of the volume begins. Every write
+//! whose outcome this process does not know removes the volume from the set.
 //!
-//! Invariant: in doubt a volume is not among them. So what was written before this process started, by another node, or
-//! into a copy is always searched.
+//! Invariant: when in doubt, a volume is not in the set. So data that was written before this process started, by
+//! another node, or into a copy is always swept.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::replicas::Replicas;
 
-/// See the module. It has at most all volumes that this node leads.
+/// See the module. The set holds at most the volumes that this node leads.
 #[derive(Default)]
 pub(crate) struct KnownWrites(Mutex<BTreeSet<VolumeId>>);
 
@@ -34,7 +34,7 @@ impl KnownWrites {
     }
 }
 
-/// An append whose outcome is not known. If it is dropped like that, its needle may be in the volume.
+/// An append whose outcome is not known. If it is dropped before `ended` is called, its needle may be in the volume.
 pub(crate) struct UnknownAppend<'a> {
     writes: &'a KnownWrites,
     volume: VolumeId,
@@ -57,13 +57,13 @@ impl Drop for UnknownAppend<'_> {
 }
 
 impl Replicas {
-    /// A needle of this volume may be left without a row, now or later.
+    /// Records that a needle of this volume may be left without a row, now or later.
     pub fn write_is_unknown(&self, volume: VolumeId) {
         self.inner.known_writes.forget(volume);
     }
 
-    /// Those of the volumes that this node leads in which needles of failed writes may be. Call it before you look for
-    /// them, with all of these volumes: only what fails later is returned by the next call.
+    /// Returns the volumes among `led` that may contain needles of failed writes. Call it before searching for such
+    /// needles, and pass all volumes that this node leads. The next call reports only writes that fail after this call.
     pub fn with_unknown_writes(&self, led: &[VolumeId]) -> Vec<VolumeId> {
         let led: BTreeSet<VolumeId> = led.iter().copied().collect();
         let mut known = self.inner.known_writes.0.lock();

@@ -35,7 +35,7 @@ const QUEUE_NEEDLES_MAX: usize = 1024;
 const QUEUE_KIB_MAX: usize = 64 << 10;
 /// Most needles of one batch; each is three pieces of the vectored write, which Linux limits to 1024.
 const BATCH_NEEDLES_MAX: usize = 256;
-/// A batch of this many bytes takes no further needle.
+/// A batch of this many bytes accepts no further needle.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Longest delay until secondaries learn the committed length.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
@@ -49,7 +49,7 @@ struct Append {
     needle: NewNeedle,
     response: Reply,
     _budget: (OwnedSemaphorePermit, OwnedSemaphorePermit),
-    /// Of a sampled request.
+    /// The parent span, if the request is sampled.
     parent: Parent,
 }
 
@@ -71,7 +71,7 @@ struct Work {
 struct Sent {
     batch: Batch,
     waiting: Vec<(Append, Appended)>,
-    /// Those of sampled requests, which end when the replica on this node is durable.
+    /// The spans of sampled requests. Each ends when the batch is durable on its node.
     spans: Vec<(NodeId, Span)>,
 }
 

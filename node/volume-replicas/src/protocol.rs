@@ -2,7 +2,7 @@
 //!
 //! The primary orders batches and sends each to every secondary at the same offset; a batch is committed when it is
 //! durable on all of them. There are no majorities: one replica that fails ends the volume, which is then sealed, and
-//! the writer takes another one. Any complete replica therefore has everything that was ever acknowledged.
+//! the writer switches to another volume. Any complete replica therefore has everything that was ever acknowledged.
 //!
 //! There are two fencing tokens. The epoch, durable on every replica, ends a volume's appends permanently
 //! (seal-keeps-acknowledged). The session, which is the boot counter of the primary's node, distinguishes the current

@@ -14,7 +14,7 @@ use crate::directory::Placement;
 use crate::replicas::{Inner, Replicas};
 
 impl Replicas {
-    /// Repairs what is damaged in the replica of a volume here; returns how many ranges were repaired.
+    /// Repairs the damaged ranges of the local replica of a volume. Returns how many ranges were repaired.
     pub async fn repair(&self, volume: VolumeId) -> usize {
         let (inner, volumes) = (&self.inner, &self.inner.volumes);
         let damaged = || volumes.state(volume).map_or_else(Vec::new, |status| status.damaged);

@@ -249,7 +249,7 @@ impl Inner {
     pub(crate) async fn create_here(&self, placement: &Placement) -> Result<(), VolumeError> {
         let (volumes, header) = (Arc::clone(&self.volumes), placement.header());
         let primary = placement.primary == self.config.local.node;
-        // May be repeated: then something may have been written before.
+        // The call may be a repetition, and then the volume may already have data.
         let is_new = volumes.role(placement.volume).is_none();
         let create = move || if primary { volumes.create(header) } else { volumes.create_secondary(header) };
         tokio::task::spawn_blocking(create).await.map_err(|_| VolumeError::ShuttingDown)??;

@@ -31,7 +31,8 @@ use crate::secondary_replica::SecondaryCall;
 /// Largest range of a volume in one response.
 const RANGE_SIZE_MAX: u64 = 2 * meridian_volume::NEEDLE_SPAN_MAX;
 
-/// How long an append waits until this node has applied that its volume is open, and the polling interval.
+/// How long an append waits until this node has applied the registry entry that opens its volume, and the polling
+/// interval.
 const OPENED_WAIT: Duration = Duration::from_secs(1);
 const OPENED_PAUSE: Duration = Duration::from_millis(10);
 
@@ -220,7 +221,7 @@ impl Inner {
             error if error.take_another() => Refusal::TakeAnother(error.to_string()),
             error => Refusal::Failed(error.to_string()),
         })?;
-        replicas.write_is_unknown(call.volume); // only the caller knows what becomes of it
+        replicas.write_is_unknown(call.volume); // only the caller knows the outcome of the write
         json_of(&AppendedResponse { end_offset: appended.end_offset, stamp: appended.stamp.raw() })
     }
 

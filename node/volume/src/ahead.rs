@@ -1,9 +1,9 @@
 //! Zeros after the needles of an open volume, which the next needles overwrite.
 //!
-//! When the file system does not have to record a new length and new extents, a sync takes two thirds of the CPU and of
-//! the time, for a few KiB on ext4. A small batch that reaches the end of the previous zeros therefore writes new ones
-//! after itself, so that those bytes are written twice. Large batches do not: the extra writes would cost more than
-//! they save.
+//! On ext4, a sync of a few KiB needs only two thirds of the CPU and of the time if the file system does not have to
+//! record a new length and new extents. A small batch that reaches the end of the previous zeros therefore writes new
+//! ones after itself, so that those bytes are written twice. Large batches do not: the extra writes would cost more
+//! than they save.
 //!
 //! Invariants: the file has nothing but zeros after the last batch; code that truncates a file that will be appended to
 //! again calls `cut`. The zeros are removed at a clean stop, at a seal, and by the next start, which treats them like

@@ -32,7 +32,7 @@ const QUEUE_NEEDLES_MAX: usize = 1024;
 const QUEUE_KIB_MAX: u32 = 64 << 10;
 /// Most needles of one group commit; each is three pieces of the vectored write, which Linux limits to 1024.
 const BATCH_NEEDLES_MAX: usize = 256;
-/// A group commit of this many bytes takes no further needle.
+/// A group commit of this many bytes accepts no further needle.
 const BATCH_BYTES_MAX: u64 = 16 << 20;
 
 const _: () = assert!(NEEDLE_SIZE_MAX / 1024 < QUEUE_KIB_MAX as usize, "the largest needle must fit into the queue");
@@ -137,7 +137,7 @@ fn run(file: &ReplicaFile, mut queue: mpsc::Receiver<Command>) {
                 next = queue.try_recv().ok();
             }
         }
-        // failed-sync-is-final: a failed volume takes nothing more.
+        // failed-sync-is-final: a failed volume accepts nothing more.
         stopping |= !commit(file, batch);
     }
     queue.close();

@@ -1,12 +1,12 @@
 //! Reads a volume again, to find bytes that its disk has changed or lost.
 //!
-//! The index journal says where the needles are; each live one is read from the device and verified. Deleted needles
-//! are skipped: their bytes may be gone (deletes-travel-first). The small files beside the data and the journals repeat
-//! what is in memory or in the data, so they are written anew at once. Which volume is read when, and where damaged
-//! needles are repaired from, is decided above.
+//! The index journal lists the needles. Each live needle is read from the device and verified. Deleted needles are
+//! skipped: their bytes may be gone (deletes-travel-first). The small files beside the data and the journals repeat
+//! what is in memory or in the data, so they are written anew at once. Higher layers decide when each volume is read,
+//! and from where damaged needles are repaired.
 //!
-//! Invariants: a needle that fails its check is listed as damage, unless it was deleted meanwhile; the page cache holds
-//! nothing more because of a check.
+//! Invariants: a needle that fails its check is listed as damage, unless it was deleted meanwhile; a check adds nothing
+//! to the page cache.
 
 use std::collections::{HashSet, VecDeque};
 use std::io::IoSlice;
@@ -30,14 +30,14 @@ use crate::{DamagedRange, VolumeError, VolumeSet, repair};
 /// Most entries of the index journal in one step, if their needles are deleted.
 const ENTRIES_IN_STEP_MAX: usize = 1 << 20;
 
-/// Reads one volume again, step by step. Dropping it ends the work; another one continues at the offset that was
+/// Reads one volume again, step by step. Dropping it ends the work; a new check continues at the offset that was
 /// reached.
 pub struct VolumeCheck {
     volume: Arc<Volume>,
     journal: JournalReader,
     /// Entries of the journal that are checked next.
     waiting: VecDeque<Entry>,
-    /// Live needles before it were checked.
+    /// Live needles before this offset were checked.
     offset: u64,
     files_restored: u64,
     has_rebuilt: bool,
@@ -46,7 +46,7 @@ pub struct VolumeCheck {
 /// The result of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckedPart {
-    /// All live needles before it were checked.
+    /// All live needles before this offset were checked.
     pub offset: u64,
     pub read_bytes: u64,
     /// Needles that failed, and were not listed as damaged before.
@@ -63,7 +63,7 @@ impl VolumeSet {
         blocking(move || VolumeCheck::begin(volume, offset)).await
     }
 
-    /// The committed lengths of all volumes here, by id: what there is to check.
+    /// The committed lengths of all volumes here, by id. These bytes are to be checked.
     pub fn committed_lengths(&self) -> Vec<(VolumeId, u64)> {
         self.summaries().iter().map(|it| (it.volume, it.committed)).collect()
     }
@@ -74,7 +74,7 @@ impl VolumeSet {
         self.summaries().iter().filter(|it| it.was_damaged).map(|it| it.volume).filter(is_damaged).collect()
     }
 
-    /// Reads the damaged ranges of a volume again, and lists those no more that are intact.
+    /// Reads the damaged ranges of a volume again, and removes the intact ones from the list.
     ///
     /// # Errors
     /// `NoSuchVolume`.
@@ -164,7 +164,7 @@ impl VolumeCheck {
             let (offset, size) = (place.offset(), span(place.length));
             let is_live = || volume.is_live(key, offset);
             if is_live() {
-                // It may have been deleted while it was read, and its space returned.
+                // The needle may have been deleted while it was read, and its space returned.
                 if !is_whole(&volume, &mut window, key, place)? && is_live() {
                     let range = DamagedRange { offset, length: size, key: Some(key) };
                     part.damaged += u64::from(volume.note_damage(range));
@@ -217,7 +217,7 @@ fn header_of(volume: &Volume) -> FileHeader {
     FileHeader { identity: volume.identity, code: volume.code }
 }
 
-/// None when it is missing, or its header is damaged.
+/// None when the journal is missing, or its header is damaged.
 fn open_journal(volume: &Volume) -> Result<Option<JournalReader>, VolumeError> {
     match JournalReader::open(&*volume.disk, &volume.files.index, &header_of(volume)) {
         Err(error) if error.is_not_found() => Ok(None),
@@ -225,7 +225,7 @@ fn open_journal(volume: &Volume) -> Result<Option<JournalReader>, VolumeError> {
     }
 }
 
-/// Whether a needle's bytes are as they were written. Bytes that can't be read are not.
+/// Whether a needle's bytes are as they were written. Returns false for bytes that can't be read.
 fn is_whole(volume: &Volume, window: &mut Window, key: NeedleKey, place: NeedleLocation) -> Result<bool, VolumeError> {
     let size = span(place.length) as usize;
     let is_valid = |bytes: &[u8]| {
@@ -235,7 +235,7 @@ fn is_whole(volume: &Volume, window: &mut Window, key: NeedleKey, place: NeedleL
     if let Ok(bytes) = window.get(place.offset(), size) {
         return Ok(is_valid(bytes));
     }
-    // The window reads ahead: what can't be read may be behind this needle.
+    // The window reads ahead, so the unreadable bytes may be after this needle.
     let mut bytes = vec![0; size];
     match volume.data.read_at(&mut bytes, place.offset()) {
         Ok(read) => Ok(is_valid(&bytes[..read])),
@@ -247,8 +247,8 @@ fn is_whole(volume: &Volume, window: &mut Window, key: NeedleKey, place: NeedleL
     }
 }
 
-/// Writes a damaged header or state file anew, and gives the data file its length back: what was in the lost part then
-/// fails its check. Returns how many files were damaged.
+/// Writes a damaged header or state file anew, and restores the length of the data file. Needles in the lost part then
+/// fail their check. Returns how many files were damaged.
 fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     match volume.disk.open(&volume.files.data) {
         Err(error) if error.is_not_found() => return Err(VolumeError::FileMissing(volume.id())),
@@ -296,8 +296,8 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     Ok(restored)
 }
 
-/// Writes the deletes again that a damaged journal has lost: the index no longer has their needles. Returns 1 if the
-/// journal was damaged.
+/// Rewrites the deletes that a damaged journal has lost. They are known because the index no longer has their needles.
+/// Returns 1 if the journal was damaged.
 fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
     let header = header_of(volume);
     let count = volume.deletes.count();

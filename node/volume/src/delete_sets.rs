@@ -1,5 +1,5 @@
-//! Deletes of many needles at once, and how many deletes each volume has: what other holders of a volume compare before
-//! they take over its deletes.
+//! Batch deletes of needles, and the number of deletes in each volume. Other holders of a volume compare that number
+//! before they copy its deletes.
 //!
 //! Invariants: a batch is durable with one sync; needles that are already deleted are skipped, so that a batch may be
 //! repeated.

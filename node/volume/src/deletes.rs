@@ -54,7 +54,7 @@ pub(crate) struct DeleteJournal {
     written_count: AtomicU64,
 }
 
-/// A position between two entries of the journal, and what is before it.
+/// A position between two entries of the journal, and the counts of the entries before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct DeletesPoint {
     /// Offset of the next entry; 0 if there is no journal yet.
@@ -77,15 +77,15 @@ struct End {
     point: DeletesPoint,
 }
 
-/// Most deletes that travel in one message, of 16 bytes each.
+/// Most deletes in one message, of 16 bytes each.
 pub const DELETES_IN_MESSAGE_MAX: usize = 1 << 16;
 
-/// Deletes as they travel between nodes: key and offset, u64 little-endian each.
+/// The wire format of deletes: key and offset, u64 little-endian each.
 pub fn encode_deletes(deletes: &[(NeedleKey, u64)]) -> Bytes {
     deletes.iter().flat_map(|(key, offset)| [key.0.to_le_bytes(), offset.to_le_bytes()]).flatten().collect()
 }
 
-/// None when the bytes are no list of deletes.
+/// None when the bytes are not a list of deletes.
 pub fn decode_deletes(bytes: &[u8]) -> Option<Vec<(NeedleKey, u64)>> {
     let (entries, rest) = bytes.as_chunks::<16>();
     let decode = |entry: &[u8; 16]| {
@@ -99,14 +99,14 @@ pub fn decode_deletes(bytes: &[u8]) -> Option<Vec<(NeedleKey, u64)>> {
 /// The result of `load`.
 pub(crate) struct LoadedDeletes {
     pub(crate) journal: DeleteJournal,
-    /// Those behind the given position.
+    /// The deletes after the given position.
     pub(crate) deletes: Vec<Delete>,
     /// Entries that fail their checksum and are followed by valid ones.
     pub(crate) damaged: u64,
 }
 
 impl DeleteJournal {
-    /// Reads the journal behind `from`, if there is one. The next delete overwrites a torn end.
+    /// Reads the journal after `from`, if there is one. The next delete overwrites a torn end.
     ///
     /// # Errors
     /// `Disk`, also when the journal does not reach to `from`.
@@ -172,7 +172,7 @@ impl DeleteJournal {
         act(end.point)
     }
 
-    /// At most `count_max` deletes behind the first `skip` ones, in the order in which they were made. Reads them from
+    /// At most `count_max` deletes after the first `skip` ones, in the order in which they were made. Reads them from
     /// the disk.
     pub(crate) fn read_from(&self, skip: usize, count_max: usize) -> Result<Vec<Delete>, DiskError> {
         let point = self.paused(|point| point);
@@ -196,9 +196,9 @@ impl DeleteJournal {
         self.read().map_or(true, |deletes| deletes.contains(&(key, offset)))
     }
 
-    /// Writes deletes that damage has lost over the damaged entries, and copies of valid ones over the rest, so that
-    /// nothing counts as damage any more. Returns the deletes for which there was no place. If the file is missing, the
-    /// next delete creates it.
+    /// Overwrites the damaged entries with the `lost` deletes, and any remaining damaged entries with copies of valid
+    /// ones, so that no damage is left. Returns the deletes that did not fit. If the file is missing, the next delete
+    /// creates it.
     pub(crate) fn restore(&self, mut lost: Vec<Delete>) -> Result<Vec<Delete>, DiskError> {
         let mut end = self.end.lock();
         let file = match self.disk.open(&self.path) {
@@ -307,7 +307,7 @@ fn decode(identity: FileIdentity, position: u64, entry: &[u8]) -> Option<Delete>
     whole.then(|| (NeedleKey(u64_at(8)), u64_at(16)))
 }
 
-/// Adds the valid entries behind `point` to `deletes`, and moves `point` to the end of the last one.
+/// Adds the valid entries after `point` to `deletes`, and moves `point` to the end of the last one.
 fn read_entries(
     file: Arc<dyn DiskFile>,
     header: &FileHeader,

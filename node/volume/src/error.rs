@@ -17,7 +17,7 @@ pub enum VolumeError {
     Exists(VolumeId),
     #[error("volume {0} is full")]
     Full(VolumeId),
-    /// Sealed, or fenced by a seal: the volume will never take appends again.
+    /// Sealed, or fenced by a seal: the volume will never accept appends again.
     #[error("volume {0} is sealed")]
     Sealed(VolumeId),
     #[error("volume {0} is a mirror: only its source appends to it")]
@@ -27,7 +27,7 @@ pub enum VolumeError {
     /// A write or sync failed, or acknowledged bytes are missing: the volume is read-only.
     #[error("volume {volume} has failed: {reason}")]
     Failed { volume: VolumeId, reason: String },
-    /// Nothing of the append was kept; the volume takes appends again when there is space.
+    /// Nothing of the append was kept; the volume accepts appends again when there is space.
     #[error("volume {0}: its disk is nearly full")]
     DiskFull(VolumeId),
     #[error("needle of {size} bytes is larger than {size_max}")]

@@ -2,8 +2,8 @@
 //!
 //! Locks are taken in this order: the delete journal, the index journal, the index, the tail.
 //!
-//! Invariants: no lock is held while the sorted index is read, so that a slow disk delays only those who look for
-//! needles in it. A sorted index that can't be read is replaced by one in memory, from the journals.
+//! Invariants: no lock is held while the sorted index is read, so that a slow disk delays only lookups in that index. A
+//! sorted index that can't be read is replaced by one in memory, from the journals.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl Volume {
             Lookup::Found(place) => Some(place),
             Lookup::Missing => None,
             Lookup::Sorted(sorted) => match sorted.get_cached(fid.key)? {
-                None if !self.uses(&sorted) => return None, // a new file may have taken the place of this one
+                None if !self.uses(&sorted) => return None, // a new file may have replaced this one
                 place => place,
             },
         };
@@ -136,7 +136,7 @@ impl Volume {
     }
 
     /// Visits the needles and gaps before `committed`, in the order of their offsets: those that the index journal
-    /// lists, and behind them what is in the data. Returns the damaged ranges between them. Blocks.
+    /// lists, and after them those found in the data file. Returns the damaged ranges between them. Blocks.
     pub(crate) fn visit_entries(&self, visit: &mut dyn FnMut(Entry)) -> Result<Vec<DamagedRange>, DiskError> {
         let committed = self.committed();
         let header = FileHeader { identity: self.identity, code: self.code };

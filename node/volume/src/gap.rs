@@ -40,7 +40,7 @@ pub(crate) fn is_claimed(bytes: &[u8]) -> bool {
     bytes.len() >= NEEDLE_HEADER_SIZE && bytes[4..6] == MAGIC && bytes[6] == VERSION
 }
 
-/// Where the gap at `offset` ends. `bytes` start there; `None` if they are no gap.
+/// Where the gap at `offset` ends. `bytes` start there; `None` if they are not a gap.
 pub(crate) fn decode(identity: FileIdentity, offset: u64, bytes: &[u8]) -> Option<u64> {
     if !is_claimed(bytes) {
         return None;

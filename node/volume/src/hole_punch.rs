@@ -1,7 +1,7 @@
 //! Returns the space of deleted needles to the file system, in place: on each node's own disk, without traffic.
 //!
 //! Deleted needles that follow each other form a run. Its first bytes become the header of a gap (`gap`), and the whole
-//! file-system blocks behind that header become a hole. So small needles free space too, once their neighbours are
+//! file-system blocks after that header become a hole. So small needles free space too, once their neighbours are
 //! deleted. Offsets, the journals and all live needles stay as they are (offsets-never-move).
 //!
 //! Invariants:
@@ -9,8 +9,8 @@
 //!   were copied from another replica are listed in the index journal.
 //! - The headers of gaps are durable before a hole is made. Until then the old needles can be read, so a crash at any
 //!   moment leaves a file that can be read from start to end.
-//! - Only sealed volumes and mirrors have gaps: in others, the start decides by the needles at the end of the file what
-//!   a crash tore.
+//! - Only sealed volumes and mirrors have gaps: in other volumes, crash recovery uses the needles at the end of the
+//!   file to detect a torn write.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -34,11 +34,12 @@ const HOLE_SIZE_MAX: u64 = 64 << 20;
 /// Most holes of one step.
 const HOLES_IN_STEP_MAX: usize = 1024;
 
-/// Returns the space of one volume's deleted needles, step by step. Dropping it ends the work; another one continues.
+/// Returns the space of one volume's deleted needles, step by step. Dropping it ends the work; a new `HolePunch`
+/// continues it.
 pub struct HolePunch {
     volume: Arc<Volume>,
     holes: VecDeque<Hole>,
-    /// Headers that were there already may exist only in the page cache, after a kill.
+    /// After a kill, gap headers that were written earlier may exist only in the page cache.
     has_synced: bool,
 }
 
@@ -192,7 +193,8 @@ mod tests {
     use super::*;
     use crate::{VolumeHeader, VolumeSet};
 
-    /// A planted mistake: the tests of this crate read every live needle back, and this is what they would see.
+    /// A planted bug. The tests of this crate read every live needle back, and this test shows how they would detect
+    /// it.
     #[tokio::test]
     async fn a_hole_in_a_live_needle_is_found_by_reading_it() {
         let clock = HybridClock::open_on(

@@ -1,11 +1,11 @@
 //! The location of each live needle of a volume: key → offset and length.
 //!
-//! New needles are in memory, in a hash table: at most 39 bytes a needle, 16 of entry and 1 of control, at worst 7/16
-//! full. Those of a sealed volume or a mirror move to a sorted file (`sorted_index`, `sorting`), where a needle takes a
-//! sixth of a byte of memory.
+//! New needles are in memory, in a hash table: at most 39 bytes per needle (16 for the entry and 1 control byte, in a
+//! table that is at worst 7/16 full). The needles of a sealed volume or a mirror move to a sorted file (`sorted_index`,
+//! `sorting`), where a needle takes a sixth of a byte of memory.
 //!
 //! Invariants: an entry names a committed needle; offsets are multiples of 8 and fit 32 bits of 8-byte units; a volume
-//! that takes appends has its whole index in memory.
+//! that accepts appends has its whole index in memory.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use crate::journal::Entry;
 use crate::needle::{ALIGNMENT, span};
 use crate::sorted_index::SortedIndex;
 
-/// So many needles may stay in memory when no more arrive.
+/// This many needles may stay in memory when no more arrive.
 const IN_MEMORY_MAX: u64 = 1024;
-/// So many needles of a growing mirror may be in memory, or half as many as are in its sorted file.
+/// This many needles of a growing mirror may be in memory, or half as many as are in its sorted file.
 const GROWING_IN_MEMORY_MAX: u64 = 64 << 10;
 
 /// The offset of a needle, and the length of its data.
@@ -100,8 +100,8 @@ impl Index {
         self.sorted.as_ref()
     }
 
-    /// Whether the live needle with this key is the one at `offset`. If the sorted file can't be read, it may be.
-    /// Others that use the volume may wait for that: `Volume::locate` is for all that is frequent.
+    /// Whether the live needle with this key is the one at `offset`. If the sorted file can't be read, returns true.
+    /// Other users of the volume may have to wait for that read, so frequent lookups use `Volume::locate`.
     pub(crate) fn is_at(&self, key: NeedleKey, offset: u64) -> bool {
         let place = match (self.in_memory(key), self.sorted()) {
             (None, Some(sorted)) => match sorted.get(key) {
@@ -113,7 +113,7 @@ impl Index {
         place.is_some_and(|place| place.offset() == offset)
     }
 
-    /// Adds a repaired needle, unless its key is there.
+    /// Adds a repaired needle, unless its key is in the index already.
     pub(crate) fn restore(&mut self, key: NeedleKey, place: NeedleLocation) {
         let is_sorted = |sorted: &Arc<SortedIndex>| sorted.get(key).is_ok_and(|found| found.is_some());
         if self.in_memory(key).is_none() && !self.sorted().is_some_and(is_sorted) {
@@ -181,7 +181,7 @@ impl Index {
         Ok(())
     }
 
-    /// Whether a new sorted file is worth its writes. `grows`: more needles are arriving.
+    /// Whether a new sorted file is worth writing. `grows`: more needles are arriving.
     pub(crate) fn wants_sorting(&self, grows: bool) -> bool {
         let (in_memory, in_file) = (self.in_memory.len() as u64, self.sorted().map_or(0, |it| it.total().needles));
         let in_memory_max = if grows { GROWING_IN_MEMORY_MAX.max(in_file / 2) } else { IN_MEMORY_MAX };
@@ -205,8 +205,8 @@ impl Index {
         before.map(|(key, place)| (NeedleKey(*key), *place)).collect()
     }
 
-    /// Uses a new sorted file, in which needles with the sum `deleted` were deleted since it was written. Returns what
-    /// it replaces, which takes a while to drop.
+    /// Uses a new sorted file, and subtracts `deleted`, the sum of the needles deleted since the file was written.
+    /// Returns the replaced index, which takes a while to drop.
     pub(crate) fn replace_sorted(&mut self, sorted: SortedIndex, deleted: Total, committed: u64) -> Self {
         let through = sorted.covered().journal.through;
         let mut index = Self::with_sorted(sorted);
@@ -226,7 +226,7 @@ impl Index {
 
     /// Bytes of memory, as far as they depend on the number of needles.
     pub(crate) fn memory(&self) -> u64 {
-        // The table is at most 7/8 full, and the number of its places is a power of two.
+        // The table is at most 7/8 full, and the number of its slots is a power of two.
         let places = (self.in_memory.capacity() as u64 * 8 / 7).next_power_of_two();
         let in_memory = if self.in_memory.capacity() == 0 { 0 } else { places * (size_of::<Entry>() as u64 + 1) };
         in_memory + self.early.capacity() as u64 * 17 + self.sorted().map_or(0, |sorted| sorted.memory())

@@ -29,7 +29,7 @@ pub(crate) fn rebuild_index(volume: &Volume) -> Result<(), VolumeError> {
     let covered = before.blocks.through();
     rebuild.read_through(covered.min(volume.committed()))?;
     let Rebuild { mut journal, live, damaged, .. } = rebuild;
-    // If all live needles were found, what can't be read was deleted.
+    // If all live needles were found, the unreadable bytes belong to deleted needles.
     if live < volume.index.read().total().needles {
         for range in damaged {
             volume.note_damage(range);

@@ -53,7 +53,8 @@ pub(crate) type Entry = (NeedleKey, NeedleLocation);
 /// The key of a gap. It is never issued for a needle.
 const GAP_KEY: NeedleKey = NeedleKey(u64::MAX);
 
-/// Lists a gap that was found or received: its first bytes alone do not show it any more once the gap grows.
+/// The journal entry for a gap that was found or received. Once a gap grows, its first bytes alone no longer identify
+/// it.
 pub(crate) fn gap_entry(gap: &Range<u64>) -> Entry {
     let units = u32::try_from((gap.end - gap.start) / ALIGNMENT).expect("a volume ends at VOLUME_SIZE_MAX");
     (GAP_KEY, NeedleLocation::new(gap.start, units))
@@ -64,7 +65,7 @@ pub(crate) fn as_gap((key, place): &Entry) -> Option<Range<u64>> {
     (*key == GAP_KEY).then(|| place.offset()..place.offset() + u64::from(place.length) * ALIGNMENT)
 }
 
-/// A position between two blocks of the journal, and what the blocks before it say.
+/// A position between two blocks of the journal, and what the blocks before it cover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JournalPoint {
     /// Offset of the next block.
@@ -108,7 +109,7 @@ impl IndexJournal {
         Ok(Self { file: disk.open(path)?, identity: header.identity, end: JournalPoint::START, pending: Vec::new() })
     }
 
-    /// Reads the journal behind `from` up to its first invalid block, truncates it there, and visits the needles in
+    /// Reads the journal after `from` up to its first invalid block, truncates it there, and visits the needles in
     /// their order. If the journal is missing or belongs to another volume, creates a new one.
     ///
     /// # Errors
@@ -245,8 +246,8 @@ impl IndexJournal {
         self.file.sync_data()
     }
 
-    /// Takes the place of `before`, whose file is at `path`: `draft` is this journal's own file. Needles that wait for
-    /// space on the disk go on waiting.
+    /// Replaces `before`, whose file is at `path`: `draft` is this journal's own file. Needles that wait for space on
+    /// the disk keep waiting.
     pub(crate) fn replace(
         mut self,
         before: &mut Self,

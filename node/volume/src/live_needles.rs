@@ -37,7 +37,7 @@ impl NeedleSum {
 
 impl VolumeSet {
     /// The sums of the parts between `bounds`, which rise: each part ends where the next one begins. Needles that end
-    /// behind `through` are left out. Reads the volume's index journal.
+    /// after `through` are left out. Reads the volume's index journal.
     ///
     /// # Errors
     /// `NoSuchVolume`, `WrongGeneration`, `Disk`.

@@ -25,7 +25,7 @@ use crate::{VolumeError, gap};
 struct Verified {
     /// Needles and gaps.
     needles: Vec<Entry>,
-    /// What is written: where, and which of the received bytes. Between them are gaps.
+    /// The pieces to write: the file offset, and the range of the received bytes. Gaps lie between the pieces.
     pieces: Vec<(u64, Range<usize>)>,
     /// The end of the last needle or gap.
     end: u64,

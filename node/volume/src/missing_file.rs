@@ -1,7 +1,7 @@
-//! Brings back the data file of a volume that someone has deleted from its directory.
+//! Restores the data file of a volume after it was deleted externally from its directory.
 //!
 //! While the file is still open, its bytes can be read and are written to a new file. Otherwise the volume is closed
-//! here, and counts as a missing copy: others provide it.
+//! here, and counts as a missing copythat other nodes provide.
 //!
 //! Invariants: only sealed volumes and mirrors are changed; the new file is durable before it is used.
 

@@ -92,8 +92,8 @@ pub(crate) fn holds_needles(disk: &dyn Disk, files: &Files) -> Result<bool, Disk
     Ok(false)
 }
 
-/// Continues with the packed needles of a volume, if there are any. What a crash left of others is removed when the
-/// volume is packed again: here it could be all that is left of a damaged file.
+/// Switches to the packed needles of a volume, if there are any. Other packed files that a crash left are removed only
+/// when the volume is packed again, because here they could be the only remains of a damaged file.
 fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHeader) -> Result<(), DiskError> {
     let mut best: Option<Packed> = None;
     for names in &files.packed {
@@ -106,8 +106,8 @@ fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHe
     best.map_or(Ok(()), |packed| file.use_packed(packed).map(drop))
 }
 
-/// Opens the volume file. That of a packed volume has only a header, and is written again if it was deleted: otherwise
-/// the volume would count as missing, and a new copy would replace the packed needles.
+/// Opens the volume file. The file of a packed volume has only a header, and is written again if it was deleted:
+/// otherwise the volume would count as missing, and a new copy would replace the packed needles.
 fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskError> {
     let missing = match disk.open(&files.data) {
         Err(error) if error.is_not_found() => error,
@@ -253,7 +253,8 @@ struct Recovered {
 }
 
 impl Recovery<'_> {
-    /// The sorted index to continue from, if there is one. Removes what a crash left of another one.
+    /// The sorted index to continue from, if there is one. Removes the remains of another sorted index that a crash
+    /// left.
     fn sorted_index(&self) -> Result<Option<SortedIndex>, DiskError> {
         let end = self.sealed().unwrap_or(u64::MAX).min(self.data.length()?);
         let mut best: Option<SortedIndex> = None;
@@ -277,7 +278,7 @@ impl Recovery<'_> {
         }
     }
 
-    /// Reads what `sorted` does not cover: the journals, and the data behind them.
+    /// Reads what `sorted` does not cover: the journals, and the data after them.
     fn run(&self, sorted: Option<SortedIndex>) -> Result<(Recovered, LoadedDeletes), VolumeError> {
         let covered = sorted.as_ref().map_or(Covered::NOTHING, SortedIndex::covered);
         let mut recovered = self.needles(sorted.map_or_else(Index::default, Index::with_sorted), covered.journal)?;
@@ -292,7 +293,7 @@ impl Recovery<'_> {
         Ok((recovered, deletes))
     }
 
-    /// Adds the needles behind `from` to the index.
+    /// Adds the needles after `from` to the index.
     fn needles(&self, mut index: Index, from: JournalPoint) -> Result<Recovered, VolumeError> {
         let sealed = self.sealed();
         let (mut newest, mut missing) = (0, Vec::new());
@@ -326,10 +327,10 @@ impl Recovery<'_> {
         let recorded = sealed.unwrap_or(loaded.recorded.max(self.state.committed));
         let lists_missing = sealed.is_some() || self.state.role == ReplicaRole::Mirror;
         if length < recorded && lists_missing && journal.through() >= recorded {
-            // The journal says which needles are missing. They are repaired like other damage.
+            // The journal shows which needles are missing. They are repaired like other damage.
             tracing::error!(volume = %self.state.volume, length, recorded, "a volume's file has lost its end");
             journal.append_damaged(&missing)?;
-            journal.sync()?; // before the file shows no more that they are missing
+            journal.sync()?; // before the file length stops showing that they are missing
             self.data.truncate(recorded)?;
             self.data.sync_data()?;
             loaded.damaged.append(&mut missing);

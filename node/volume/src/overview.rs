@@ -13,7 +13,7 @@ use crate::state::Phase;
 use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeSet};
 
-/// What the list has of one volume.
+/// The list entry of one volume.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Summary {
     pub(crate) volume: VolumeId,

@@ -1,8 +1,8 @@
-//! The volume file as everybody sees it, wherever its bytes are: in place, or packed.
+//! The volume file as its users see it, whether its bytes are in place or packed.
 //!
 //! A packed volume has its live bytes in another file, one run after the other without the space between them, and its
-//! volume file is cut to the header. A table says where each run is: a `sorted_index` whose keys are the offsets of the
-//! runs. Between the runs, readers see gaps (`gap`). So offsets never change for anybody (offsets-never-move).
+//! volume file is cut to the header. A table locates each run. It is a `sorted_index` whose keys are the offsets of the
+//! runs. Between the runs, readers see gaps (`gap`). So offsets never change for any reader (offsets-never-move).
 //!
 //! Without the table nothing could be read, so there are two copies of it.
 //!
@@ -36,7 +36,7 @@ pub(crate) struct PackedNames {
 
 impl PackedNames {
     pub(crate) fn remove(&self, disk: &dyn Disk) -> Result<(), DiskError> {
-        self.places.iter().try_for_each(|path| disk.remove(path))?; // first: they say that the other one is whole
+        self.places.iter().try_for_each(|path| disk.remove(path))?; // first: a table marks the data as complete
         disk.remove(&self.data)
     }
 }
@@ -100,7 +100,7 @@ impl Packed {
         runs
     }
 
-    /// Fills `buffer` with what the volume file has from `offset` on; all of it is packed.
+    /// Fills `buffer` with the bytes of the volume file from `offset` on. The whole range must be packed.
     fn fill(&self, buffer: &mut [u8], offset: u64, read: &Read) -> Result<bool, DiskError> {
         let end = offset + buffer.len() as u64;
         let Some(runs) = self.runs(offset..end, read)? else { return Ok(false) };
@@ -162,8 +162,8 @@ impl VolumeFile {
         Arc::new(Self { file, packed: RwLock::new(None), writes: AtomicU64::new(0) })
     }
 
-    /// Uses packed bytes, and frees those in the volume file, which must hold nothing behind them. Returns what was
-    /// used before.
+    /// Switches to the packed bytes, and frees them in the volume file, which must hold nothing after them. Returns the
+    /// previous packed file.
     pub(crate) fn use_packed(&self, packed: Packed) -> Result<Option<Packed>, DiskError> {
         let through = packed.through;
         let before = self.packed.write().replace(packed);

@@ -1,5 +1,5 @@
-//! Packs the live needles of a volume into another file, where holes alone return too little: small needles that stand
-//! alone among deleted ones keep a block of the file system each, and some file systems make no holes.
+//! Packs the live needles of a volume into another file, when holes alone free too little space. Isolated small needles
+//! among deleted ones occupy a block of the file system each, and some file systems make no holes.
 //!
 //! The runs of live needles are copied unchanged, step by step, while the volume is used. Then readers are switched to
 //! the packed file (`packed_file`), and the volume file is cut. A packed file does not change: when many of its needles
@@ -29,7 +29,7 @@ use crate::sorted_index::{Covered, SortedIndex};
 use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, VolumeSet};
 
-/// A volume is packed when that frees at least so many bytes, and at least as many as it writes.
+/// A volume is packed when that frees at least this many bytes, and at least as many as it writes.
 const FREED_BYTES_MIN: u64 = 1 << 20;
 /// Longest run in the table.
 const RUN_SIZE_MAX: u64 = 1 << 30;
@@ -45,7 +45,7 @@ pub struct Packing {
     runs: Vec<Entry>,
     position: u64,
     through: u64,
-    /// The writes to the volume when it began.
+    /// The volume's write count when packing began.
     writes: u64,
     is_done: bool,
 }
@@ -53,7 +53,7 @@ pub struct Packing {
 impl Drop for Packing {
     fn drop(&mut self) {
         if !self.is_done {
-            let _ = self.names.remove(&*self.volume.disk); // else the next one does it
+            let _ = self.names.remove(&*self.volume.disk); // if this fails, the next packing removes them
         }
     }
 }
@@ -134,15 +134,15 @@ impl Packing {
     fn finish(&mut self) -> Result<(), VolumeError> {
         let volume = Arc::clone(&self.volume);
         {
-            // From before the tables are written until they are used or removed: after a crash, or when the volume is
-            // opened again (`restore_file`), the packed file counts as soon as it has a table.
+            // The lock is held from before the tables are written until they are used or removed. After a crash, or
+            // when the volume is opened again (`restore_file`), the packed file counts as soon as it has a table.
             let _appends = volume.journal.lock();
             if volume.file.writes() != self.writes {
                 return Ok(()); // the volume has bytes that are not in the packed file
             }
             let switched = self.switch();
             if !std::mem::replace(&mut self.is_done, true) {
-                let _ = self.names.remove(&*volume.disk); // else the next one does it
+                let _ = self.names.remove(&*volume.disk); // if this fails, the next packing removes them
             }
             if !switched? {
                 return Ok(());

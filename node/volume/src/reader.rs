@@ -119,7 +119,7 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
         volume.data.append_at(&mut buffer, size as usize, offset)?;
         drop(unchanged);
         if !starts_whole(&volume, offset, &buffer) {
-            // The reader has a part of what is a gap here: it continues in the middle.
+            // The caller already has a part of a range that is a gap here, and continues in the middle of the gap.
             let runs = deleted_runs(&volume)?;
             if let Some(run) = runs.iter().find(|run| run.contains(&offset) && run.end - offset >= HEADER_SIZE) {
                 buffer[..NEEDLE_HEADER_SIZE].copy_from_slice(&gap::encode(volume.identity, offset, run.end));
@@ -130,7 +130,7 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
     .await
 }
 
-/// Whether the bytes from `offset` on do not start with a needle whose bytes are gone, as far as they show.
+/// Returns false if the bytes from `offset` on start with a needle whose space was freed, as far as the bytes show.
 fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
     if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || volume.space().deleted_bytes == 0 {
         return true;

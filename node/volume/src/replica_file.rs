@@ -8,7 +8,8 @@
 //! - A batch is one write and one sync, started when the previous batch is durable, so that the flag of its first
 //!   needle is correct on every replica (`scan::cut_at`).
 //! - Each offset is written once if there are other replicas: a failed write fails this one, because the others may
-//!   already have the bytes. After one on a full disk the file can be sealed, copied to and freed like any other.
+//!   already have the bytes. After a write that failed on a full disk, the file can be sealed, copied to and freed like
+//!   any other.
 //! - Before a batch is sent anywhere, a full disk refuses its needles and nothing else.
 //! - Only durable bytes are committed, and none after the volume is fenced (seal-keeps-acknowledged).
 
@@ -230,7 +231,7 @@ impl ReplicaFile {
     ///
     /// # Errors
     /// `Gap` when the batch is for another offset; `Sealed` once the volume is fenced; `Failed` or `DiskFull` when the
-    /// volume takes nothing more: the contents after its durable end are then unknown.
+    /// volume accepts nothing more: the contents after its durable end are then unknown.
     pub fn write(&self, batch: &Batch) -> Result<u64, VolumeError> {
         let volume = &self.volume;
         let _journal = volume.journal.lock(); // a fence waits for this write
@@ -239,7 +240,7 @@ impl ReplicaFile {
         if batch.offset != durable {
             return Err(VolumeError::Gap { volume: volume.id(), offset: batch.offset, committed: durable });
         }
-        // The primary has checked it before it placed the batch.
+        // The primary has checked the free space before it placed the batch.
         if volume.role == ReplicaRole::Secondary
             && let Err(full) = volume.check_room(batch.end - batch.offset)
         {
@@ -252,7 +253,7 @@ impl ReplicaFile {
     /// Writes, syncs and commits a batch of the only replica. Also after a fence, which waits for what is queued.
     ///
     /// # Errors
-    /// `DiskFull`: the volume takes the next batch. After any other error it has failed.
+    /// `DiskFull`: the volume accepts the next batch. After any other error it has failed.
     pub(crate) fn append(&self, batch: &Batch) -> Result<(), VolumeError> {
         let mut journal = self.volume.journal.lock();
         self.write_and_sync(batch)?;
@@ -304,12 +305,12 @@ impl ReplicaFile {
         volume.commit_pending(&mut journal, to)
     }
 
-    /// Why the replica takes no more needles.
+    /// Why the replica accepts no more needles.
     pub(crate) fn refusal(&self) -> VolumeError {
         self.volume.refusal()
     }
 
-    /// Fails the replica until the process restarts: it takes no further appends.
+    /// Fails the replica until the process restarts: it accepts no further appends.
     pub fn fail(&self, reason: &str) {
         self.volume.fail(&reason);
     }

@@ -122,7 +122,7 @@ pub(crate) fn scan_part(
 fn look(window: &mut Window, identity: FileIdentity, offset: u64) -> Result<Seen, DiskError> {
     let first = window.get(offset, NEEDLE_HEADER_SIZE)?;
     if let Some(end) = gap::decode(identity, offset, first) {
-        // A crash may have torn an append behind the header of a gap.
+        // A crash may have torn an append after the header of a gap.
         return Ok(if end <= window.file_length()? { Seen::Gap(end) } else { Seen::Nothing });
     }
     let Some(header) = claimed(first) else { return Ok(Seen::Nothing) };

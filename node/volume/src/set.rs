@@ -135,7 +135,7 @@ impl VolumeSet {
         Ok(())
     }
 
-    /// Opens a volume again whose files were replaced.
+    /// Reopens a volume whose files were replaced.
     pub(crate) fn reopen(&self, volume: &Volume) -> Result<(), VolumeError> {
         let _creating = self.creating.lock();
         self.close(volume.id());
@@ -275,7 +275,7 @@ impl VolumeSet {
     /// Returns the file of a primary or secondary replica, for the replication protocol.
     ///
     /// # Errors
-    /// `NoSuchVolume`; `IsMirror` or `Sealed` when it is no such replica, or takes nothing more.
+    /// `NoSuchVolume`; `IsMirror` or `Sealed` when the file is not such a replica, or accepts no more appends.
     pub fn replica(&self, volume: VolumeId) -> Result<ReplicaFile, VolumeError> {
         let slot = self.slot(volume)?;
         if !slot.volume.role.is_replicated() {
@@ -322,7 +322,7 @@ impl VolumeSet {
         has_room(&*self.disk, &self.directory, 0)
     }
 
-    /// Why the disk takes no more writes, if it has failed.
+    /// Why the disk accepts no more writes, if it has failed.
     pub fn disk_failure(&self) -> Option<String> {
         self.disk.failed()
     }
@@ -337,7 +337,7 @@ impl VolumeSet {
         self.slots().iter().map(|slot| slot.volume.status()).collect()
     }
 
-    /// How far each volume here is committed that is not sealed: cheaper than `states`.
+    /// The committed length of each local volume that is not sealed. Cheaper than `states`.
     pub fn growing_lengths(&self) -> BTreeMap<VolumeId, u64> {
         self.summaries().iter().filter(|it| !it.is_sealed).map(|it| (it.volume, it.committed)).collect()
     }
@@ -430,7 +430,8 @@ impl VolumeSet {
         if !matches!(deleted, Err(VolumeError::NoSuchNeedle(_))) || volume.committed() >= durable {
             return deleted;
         }
-        // A secondary learns a little later that its last needles are committed. They would come back undeleted.
+        // A secondary learns a little later that its last needles are committed. Without this wait they would reappear
+        // undeleted.
         self.await_committed(&volume, durable).await?;
         delete().await
     }
@@ -443,7 +444,7 @@ impl VolumeSet {
         in_time.map_err(|_| VolumeError::Gap { volume: volume.id(), offset: length, committed })
     }
 
-    /// The deleted needles of a volume, by key and offset, behind the first `skip` ones: at most `count_max` of them.
+    /// The deleted needles of a volume, by key and offset, after the first `skip` ones: at most `count_max` of them.
     /// Their order never changes.
     ///
     /// # Errors
@@ -471,7 +472,7 @@ impl VolumeSet {
         blocking(move || volume.delete_all(deletes)).await
     }
 
-    /// What the file of a volume here is used for. Does not access the disk.
+    /// The space usage of a local volume's file. Does not access the disk.
     pub fn space(&self, volume: VolumeId) -> Option<VolumeSpace> {
         Some(self.slot(volume).ok()?.volume.space())
     }
@@ -550,7 +551,7 @@ impl VolumeSet {
     /// Fences a volume of which this is the only replica and seals it at its committed length, which is returned.
     ///
     /// # Errors
-    /// As `fence`. `Disk` on a failed disk, which can record nothing: the volume takes no appends until the process
+    /// As `fence`. `Disk` on a failed disk, which can record nothing: the volume accepts no appends until the process
     /// restarts (`state` still returns its committed length), and must be fenced again after the restart, before use.
     pub async fn seal(&self, volume: VolumeId, epoch: Epoch) -> Result<u64, VolumeError> {
         let length = self.fence(volume, epoch).await?;

@@ -15,8 +15,8 @@
 //! directory: checksum u32 as above, zero u32, then the first key of each page, u64 each
 //! ```
 //!
-//! Memory has the directory, and one bit for each needle, which says whether it was deleted since. A needle is found
-//! with one read of a page. See docs/formats/volume-index.md.
+//! The directory is kept in memory, with one bit per needle that records whether it was deleted after the file was
+//! written. A needle is found with one read of a page. See docs/formats/volume-index.md.
 //!
 //! Invariants: keys rise; the first page is written when everything else is durable, so that an unfinished file is
 //! recognized; a file never changes after that.
@@ -53,7 +53,7 @@ const DAMAGED: &str = "a page fails its checksum";
 
 type Page = [u8; PAGE_SIZE];
 
-/// What a sorted index takes into account; a start reads the journals behind these positions.
+/// The journal positions that a sorted index covers. A start reads the journals after these positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Covered {
     pub(crate) journal: JournalPoint,
@@ -112,7 +112,7 @@ impl SortedIndex {
         &self.path
     }
 
-    /// What was live when the file was written.
+    /// The sum of the needles that were live when the file was written.
     pub(crate) fn total(&self) -> Total {
         self.total
     }
@@ -145,7 +145,7 @@ impl SortedIndex {
     }
 
     /// For keys that are offsets, and lengths of runs: the runs that overlap with `range`, the last one before it, and
-    /// the first one behind it. `None` if `read` does not wait.
+    /// the first one after it. `None` if `read` does not wait.
     pub(crate) fn around(&self, range: Range<u64>, read: &Read) -> Result<Option<Vec<Entry>>, DiskError> {
         let mut found = Vec::new();
         for number in self.page_of(NeedleKey(range.start)).unwrap_or(0)..self.firsts.len() {

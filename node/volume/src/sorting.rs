@@ -4,8 +4,8 @@
 //! meanwhile are noted and repeated in it. After a crash, the next start uses any file that is whole, and reads the
 //! journals from where that file ends.
 //!
-//! Invariants: a volume that takes appends is never sorted; a file is used only if all needles that it covers are
-//! known, so not while damaged ranges wait for their repair.
+//! Invariants: a volume that accepts appends is never sorted; a file is used only if all needles that it covers are
+//! known, so not while damaged ranges wait for repair.
 
 use std::sync::atomic::Ordering;
 
@@ -67,12 +67,12 @@ impl Volume {
     }
 
     fn write_sorted(&self) -> Result<(), VolumeError> {
-        // What the index has at one moment: no delete and no append is under way.
+        // A consistent snapshot of the index: no delete and no append is in progress.
         let (before, mut more, covered) = self.deletes.paused(|deletes| {
             let appends = self.journal.lock();
             let journal = appends.blocks.end();
             self.index.write().note_deletes();
-            let index = self.index.read(); // no task waits to change it, so that reads go on
+            let index = self.index.read(); // no writer waits for the lock, so reads continue
             // Deletes of needles that have not arrived yet are read again at the next start, and those of a damaged
             // journal, which will be repaired.
             let is_known = !index.has_early() && deletes.damaged == 0;
@@ -113,7 +113,7 @@ impl VolumeSet {
         self.all_opened().iter().filter(|volume| volume.wants_sorting()).map(|volume| volume.id()).collect()
     }
 
-    /// Moves the index of a sealed volume or a mirror to the disk. Reads and deletes go on meanwhile.
+    /// Moves the index of a sealed volume or a mirror to the disk. Reads and deletes continue meanwhile.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Unsealed`; `DiskFull`, `Disk`: the index stays as it is.

@@ -19,9 +19,9 @@ const VERSION: u8 = 1;
 /// The stage of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
-    /// Takes appends.
+    /// Accepts appends.
     Open,
-    /// Takes no more appends; its sealed length is not decided yet (seal-keeps-acknowledged).
+    /// Accepts no more appends; its sealed length is not decided yet (seal-keeps-acknowledged).
     Fenced,
     /// Ends permanently at this length.
     Sealed { length: u64 },

@@ -61,7 +61,7 @@ pub struct DamagedRange {
     pub key: Option<NeedleKey>,
 }
 
-/// What a volume's file on this node is used for, in bytes.
+/// The space usage of a volume's file on this node, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct VolumeSpace {
     /// Live needles, with their headers.
@@ -79,12 +79,12 @@ pub struct VolumeStatus {
     /// Bytes of the file, including its header, that are durable and acknowledged: the limit for readers and mirrors
     /// (committed-bytes-only).
     pub committed: u64,
-    /// Everything stamped up to this is before `committed` (closed-before-watermark). Of a mirror: the stamp of its
-    /// last needle.
+    /// Everything stamped up to this is before `committed` (closed-before-watermark). For a mirror, this is the stamp
+    /// of its last needle.
     pub closed: Timestamp,
     /// The volume ends permanently at `committed`.
     pub sealed: bool,
-    /// Takes no more appends, and is not sealed yet.
+    /// Accepts no more appends, and is not sealed yet.
     pub fenced: bool,
     pub mirror: bool,
     pub role: ReplicaRole,

@@ -1,5 +1,5 @@
-//! Lists the live needles of a volume that its caller does not know, and how their data begins: the search for needles
-//! of failed writes (horizon-before-sweep).
+//! Lists the live needles of a volume that its caller does not know, with the first bytes of their data. This serves
+//! the sweep for needles of failed writes (horizon-before-sweep).
 //!
 //! Invariants: it changes nothing; the order is that of the offsets, and so of the stamps; a needle that fails its
 //! checksum is not listed.
@@ -31,7 +31,7 @@ pub struct UnknownNeedle {
 /// The needles that are left to list.
 pub struct UnknownNeedles {
     volume: Arc<Volume>,
-    /// The last one first.
+    /// In reverse order.
     left: Vec<(NeedleKey, NeedleLocation)>,
     end: u64,
     first_size: usize,

@@ -49,9 +49,9 @@ pub(crate) struct Files {
     pub(crate) state: PathBuf,
     pub(crate) data: PathBuf,
     pub(crate) index: PathBuf,
-    /// Either may have the sorted index.
+    /// Either path may hold the sorted index.
     pub(crate) sorted: [PathBuf; 2],
-    /// Either may have the packed needles.
+    /// Either set of files may hold the packed needles.
     pub(crate) packed: [PackedNames; 2],
     pub(crate) deletes: PathBuf,
 }
@@ -99,14 +99,14 @@ pub(crate) struct Tail {
     pub(crate) phase: Phase,
     pub(crate) epoch: Epoch,
     pub(crate) failed: Option<String>,
-    /// The reason was a full disk: the failure ends with the volume's epoch.
+    /// The volume failed because the disk was full. Such a failure ends with the volume's epoch.
     pub(crate) found_no_space: bool,
     pub(crate) stopping: bool,
     pub(crate) damaged: Vec<DamagedRange>,
 }
 
 impl Tail {
-    /// The volume takes no more appends in this epoch. Bytes of a write that found no space are truncated or
+    /// The volume accepts no more appends in this epoch. Bytes of a write that found no space are truncated or
     /// overwritten from here on, so nothing keeps the file from being used. Its needles may still be durable elsewhere:
     /// they stay in flight until the volume is sealed (closed-before-watermark).
     pub(crate) fn end_epoch(&mut self) {
@@ -124,7 +124,7 @@ pub(crate) struct Volume {
     pub(crate) role: ReplicaRole,
     pub(crate) files: Files,
     pub(crate) disk: Arc<dyn Disk>,
-    /// The volume file, as `data` for all that only read and write it.
+    /// The volume file. `data` is the same file, for code that only reads and writes it.
     pub(crate) file: Arc<VolumeFile>,
     pub(crate) data: Arc<dyn DiskFile>,
     pub(crate) ahead: Ahead,
@@ -211,7 +211,7 @@ impl Volume {
         self.tail.lock().committed
     }
 
-    /// Refuses appends and mirrored bytes when the volume takes none.
+    /// Refuses appends and mirrored bytes when the volume accepts none.
     pub(crate) fn check_open(&self) -> Result<(), VolumeError> {
         let tail = self.tail.lock();
         if tail.failed.is_none() && tail.phase == Phase::Open && !tail.stopping {
@@ -231,7 +231,7 @@ impl Volume {
         if takes && tail.failed.is_none() && !tail.stopping { Ok(()) } else { Err(self.refusal_of(&tail)) }
     }
 
-    /// Why the volume takes no more needles.
+    /// Why the volume accepts no more needles.
     pub(crate) fn refusal(&self) -> VolumeError {
         self.refusal_of(&self.tail.lock())
     }
@@ -279,7 +279,8 @@ impl Volume {
         VolumeError::DiskFull(self.id())
     }
 
-    /// The error of a change within the file's present bytes. Without space it can be repeated; others fail the volume.
+    /// Converts the error of a change within the file's existing bytes. After an out-of-space error the change can be
+    /// retried. Other errors fail the volume.
     pub(crate) fn not_changed(&self, error: &DiskError) -> VolumeError {
         if error.is_no_space() { VolumeError::DiskFull(self.id()) } else { self.fail(error) }
     }
@@ -393,8 +394,8 @@ impl Volume {
         moved
     }
 
-    /// Records `epoch`; from then on the volume takes nothing more (seal-keeps-acknowledged). The caller then waits for
-    /// needles in flight.
+    /// Records `epoch`; from then on the volume accepts nothing more (seal-keeps-acknowledged). The caller then waits
+    /// for needles in flight.
     pub(crate) fn fence(&self, epoch: Epoch) -> Result<(), VolumeError> {
         let _lifecycle = self.lifecycle.lock();
         let (current, phase) = {
@@ -470,7 +471,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Adds deletes, those of needles that have not arrived yet as well. Repeated ones change nothing. Blocks.
+    /// Adds deletes, including those of needles that have not arrived yet. Repeated ones change nothing. Blocks.
     pub(crate) fn delete_all(&self, deletes: Vec<Delete>) -> Result<(), VolumeError> {
         let (committed, damaged) = {
             let tail = self.tail.lock();
@@ -554,7 +555,7 @@ impl Volume {
         true
     }
 
-    /// Whether a volume that takes appends has this key.
+    /// Whether a volume that accepts appends has this key.
     pub(crate) fn has_key(&self, key: NeedleKey) -> bool {
         self.index.read().in_memory(key).is_some() || self.pending.lock().has(key)
     }

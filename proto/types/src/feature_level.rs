@@ -1,21 +1,22 @@
 //! Which versions of commands and rows may be written while nodes of several releases run.
 //!
-//! A release that brings a new version of something durable raises [`FeatureLevel::NEWEST`], reads it at once, and
-//! writes it only where that level is in force. So nodes can be upgraded one at a time, and rolled back until the last
-//! one has been upgraded. docs/formats/README.md lists the levels.
+//! A release that introduces a new version of a durable format raises [`FeatureLevel::NEWEST`]. It reads the new
+//! version at once, but writes it only where that level is in force. So nodes can be upgraded one at a time, and rolled
+//! back until the last one has been upgraded. docs/formats/README.md lists the levels.
 
 use serde::{Deserialize, Serialize};
 
-/// A number for all versions of commands and rows that a release understands. It understands lower ones too.
+/// A number for all versions of commands and rows that a release understands. A release also understands all lower
+/// levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
-    /// What this release understands.
+    /// The level of this release.
     pub const NEWEST: Self = Self(2);
 
-    /// The level that may be used among members: the newest that all of them understand. One whose level is not known
-    /// counts as the first release.
+    /// The level that may be used among members: the newest that all of them understand. A member whose level is not
+    /// known counts as the first release.
     pub fn in_force(members: impl IntoIterator<Item = Option<Self>>) -> Self {
         members.into_iter().map(Option::unwrap_or_default).min().unwrap_or_default()
     }

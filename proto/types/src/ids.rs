@@ -80,7 +80,7 @@ number_id!(
     PartitionId(u16)
 );
 number_id!(
-    /// How often a datacenter's log has been restarted after its disks went back in time (rollback-detected).
+    /// How often a datacenter's log has been restarted after its disks were rolled back (rollback-detected).
     Incarnation(u32)
 );
 number_id!(

@@ -28,13 +28,13 @@ pub const MUTATION_SIZE_MAX: usize = 3 << 20;
 pub const LOG_BATCH_SIZE_MAX: usize = 2 << 20;
 /// Most entries in one pulled batch of one partition.
 pub const LOG_BATCH_ENTRIES_MAX: usize = 2048;
-/// A download may go on for this long after its object was replaced or deleted. While the object is there, it may take
-/// any time.
+/// A download may continue for this long after its object was replaced or deleted. While the object exists, a download
+/// has no time limit.
 pub const READ_AFTER_REPLACEMENT_MS_MAX: u64 = 60_000;
 /// A remote stamp further ahead than this is not merged; its stream is held.
 pub const CLOCK_SKEW_MS_MAX_DEFAULT: u64 = 500;
 /// Most partitions of a cluster; the ids above are reserved (the catalog is one).
 pub const PARTITIONS_MAX: u16 = 4096;
-/// Most entries of one partition's log that stay only because a webhook has not received their events. Behind them a
-/// webhook misses events, which are counted.
+/// Most entries of one partition's log that are retained only because a webhook has not received their events. Beyond
+/// this limit the webhook misses events, and the missed events are counted.
 pub const EVENT_LOG_ENTRIES_MAX: u64 = 1 << 18;

@@ -40,9 +40,9 @@ pub enum Planted {
     /// A member that has not reported yet is left out of the minimum instead of counting as zero
     /// (silent-member-counts-zero).
     SilentMemberIgnored,
-    /// A file that was replaced is deleted before what replaces it is complete (old-mirror-counts).
+    /// A file that was replaced is deleted before its replacement is complete (old-mirror-counts).
     ReplacedFileDroppedEarly,
-    /// A copy that was planned on other replicas than the present ones takes its place (steps-name-their-plan).
+    /// A copy is committed although the replicas have changed since it was planned (steps-name-their-plan).
     StalePlanCommitted,
     /// A replica whose file is missing counts as one of length zero when a volume is sealed (seal-keeps-acknowledged).
     WipedReplicaBelieved,
@@ -65,9 +65,10 @@ pub enum Planted {
     OldReportBelieved,
     /// The usage of a bucket still counts the bytes of an object that was overwritten.
     OverwrittenBytesCounted,
-    /// A datacenter is founded again although a node has not responded, whose disk may be left (one-founding-again).
+    /// A datacenter is founded again although a node whose disk may have survived has not responded
+    /// (one-founding-again).
     SilentDiskTakenForLost,
-    /// What a datacenter held before its disks were lost still counts as being there (lost-disks-hold-nothing).
+    /// The data that a datacenter held before its disks were lost is still counted as stored (lost-disks-hold-nothing).
     LostDisksCounted,
     /// Writes that arrived elsewhere after the last report of their datacenter are not shown as being at risk.
     RowsAfterReportIgnored,
@@ -75,27 +76,27 @@ pub enum Planted {
     CopyWithoutTombstones,
     /// The cursors move before all rows of a copy are merged.
     CursorBeforeCopiedRows,
-    /// A tombstone is not kept apart when its log entry is cut (trim-the-released).
+    /// A tombstone is not stored separately when its log entry is cut (trim-the-released).
     CutTombstonesForgotten,
     /// A new datacenter copies a state before all members count it as having nothing (silent-member-counts-zero).
     CopiedBeforeCounted,
-    /// A relay closes the logs that it passes on as far as its own one (any-member-relays).
+    /// A relay reports its own closed timestamp for the logs that it passes on (any-member-relays).
     RelayClosesLog,
-    /// The survivors of a lost datacenter agree without one that has not reported (one-adopter).
+    /// The survivors of a lost datacenter agree without a survivor that has not reported (one-adopter).
     SilentSurvivorIgnored,
-    /// A comparison of two datacenters takes writes that are on their way for differences.
+    /// A comparison of two datacenters reports writes in transit as differences.
     FlightIsDifference,
     /// The cursor of a webhook moves over events before they are accepted (events-wait-for-accept).
     EventCursorBeforeAccept,
     /// A log is trimmed although a webhook has not received its events (events-wait-for-accept).
     EventLogTrimmed,
-    /// An import writes over what clients have written or deleted since it began (import-yields).
+    /// An import overwrites keys that clients have written or deleted since it began (import-yields).
     ImportOverwritesWrites,
     /// A partition takes the chunks of a rename that was decided as not taken (one-owner-after-a-move).
     LateMoveAccepted,
     /// The bytes of an object that was renamed are reclaimed with its old name (one-owner-after-a-move).
     MovedBytesReclaimed,
-    /// A datacenter that receives the new name of an object does not note its old names (one-owner-after-a-move).
+    /// A datacenter that receives the new name of an object does not record its old names (one-owner-after-a-move).
     OldNamesNotNoted,
     /// An object that is renamed twice names only the last of its old names (one-owner-after-a-move).
     EarlierNamesForgotten,

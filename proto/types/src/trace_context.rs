@@ -1,6 +1,6 @@
-//! The place of a span in a distributed trace, and its text in the header `traceparent`.
+//! The position of a span in a distributed trace, and its text in the header `traceparent`.
 //!
-//! Source: <https://www.w3.org/TR/trace-context/>, version 00. Invariant: ids of zeros are no ids.
+//! Source: <https://www.w3.org/TR/trace-context/>, version 00. Invariant: an all-zero id is invalid.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,7 +19,7 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// 32 hex digits: what access logs and error messages show.
+    /// 32 hex digits, as shown in access logs and error messages.
     pub fn trace_id(&self) -> String {
         hex::encode(self.trace)
     }
@@ -33,7 +33,7 @@ pub struct TraceParent {
     pub is_sampled: bool,
 }
 
-/// The text is no `traceparent`. It is then ignored, as the specification requires.
+/// The text is not a valid `traceparent`. It is then ignored, as the specification requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a traceparent")]
 pub struct TraceParentError;

@@ -31,14 +31,14 @@ pub const PROTOCOL_VERSION_MIN: u32 = 1;
 /// The error message for a node of a forgotten datacenter (`forgotten-gets-notice`).
 pub const FORGOTTEN_NOTICE: &str = "the datacenter of the certificate was given up: it takes no writes any more";
 
-/// Whether a call was refused because the caller's datacenter was given up.
+/// Whether a call was refused because the caller's datacenter was forgotten.
 pub fn is_forgotten(status: &tonic::Status) -> bool {
     status.code() == tonic::Code::Unauthenticated && status.message() == FORGOTTEN_NOTICE
 }
 
 /// Why a request is refused because of its sender. As a `tonic::Status`: FAILED_PRECONDITION for another cluster or
-/// protocol, INVALID_ARGUMENT for a caller that does not decode, UNAUTHENTICATED only for a removed node and for one of
-/// a datacenter that was given up.
+/// protocol, INVALID_ARGUMENT for a caller that does not decode, UNAUTHENTICATED only for a removed node and for a node
+/// of a forgotten datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallerError {
     #[error("the request is of cluster {theirs}, this node is of {ours}")]
@@ -114,7 +114,8 @@ struct Known {
     /// How often the names were set.
     version: u64,
     members: Arc<Names>,
-    /// Names of removed nodes, and of the nodes of datacenters that were given up, which get an error that says so.
+    /// Names of removed nodes, and of the nodes of forgotten datacenters. These nodes get an error that states the
+    /// reason.
     removed: Arc<Vec<String>>,
     forgotten: Arc<Vec<String>>,
 }
@@ -133,7 +134,7 @@ impl Members {
         &self.1
     }
 
-    /// From now on these are the members, and certificates with these names are those of removed nodes.
+    /// Replaces the members, and the certificate names of removed nodes.
     pub fn replace(&self, members: impl IntoIterator<Item = (Peer, String)>, removed: Vec<String>) {
         let members = Arc::new(members.into_iter().collect());
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -141,7 +142,7 @@ impl Members {
         *known = Known { version: known.version + 1, members, removed: Arc::new(removed), forgotten };
     }
 
-    /// From now on certificates with these names are those of datacenters that were given up.
+    /// Sets the certificate names of forgotten datacenters.
     pub fn forget(&self, forgotten: Vec<String>) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).forgotten = Arc::new(forgotten);
     }
@@ -172,19 +173,19 @@ impl Members {
         names_any(certificate, self.names().values())
     }
 
-    /// Whether it belongs to a node of this datacenter.
+    /// Whether the certificate belongs to a node of this datacenter.
     pub(crate) fn is_of(&self, certificate: &CertificateDer<'_>, datacenter: DatacenterId) -> bool {
         let names = self.names();
         names_any(certificate, names.iter().filter(|(peer, _)| peer.datacenter == datacenter).map(|(_, name)| name))
     }
 
-    /// Whether it belongs to a datacenter that was given up.
+    /// Whether the certificate belongs to a forgotten datacenter.
     fn names_forgotten(&self, certificate: &CertificateDer<'_>) -> bool {
         let forgotten = Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).forgotten);
         names_any(certificate, forgotten.iter())
     }
 
-    /// Whether it belongs to a removed node.
+    /// Whether the certificate belongs to a removed node.
     fn names_removed(&self, certificate: &CertificateDer<'_>) -> bool {
         let removed = Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).removed);
         names_any(certificate, removed.iter())

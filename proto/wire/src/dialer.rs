@@ -91,7 +91,7 @@ impl Dialer {
             let (dialer, address, name) = (dialer.clone(), address.clone(), name.clone());
             let tls = TlsConnector::from(identity.grpc_client());
             let connect = async move { tls.connect(name, dialer.connect(&address).await?).await };
-            // Not tonic's limit, which makes an unknown error of a peer that can't be reached.
+            // This does not use tonic's connect timeout, which reports an unreachable peer as an unknown error.
             async move {
                 let connected = tokio::time::timeout(connect_timeout, connect).await;
                 connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(TokioIo::new)

@@ -33,7 +33,7 @@ pub fn incoming_limited(listener: TcpListener, connections_max: usize) -> Incomi
     Incoming { listener, places: Arc::new(Semaphore::new(connections_max)), pause: None }
 }
 
-/// See the module. It never ends.
+/// See the module. The stream never ends.
 #[derive(Debug)]
 pub struct Incoming {
     listener: TcpListener,

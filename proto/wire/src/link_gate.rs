@@ -2,7 +2,7 @@
 //! from nodes of other datacenters, and makes and accepts none, until the gate opens again. Connections within the
 //! datacenter, and those of clients, are not affected.
 //!
-//! Invariant: once `close` has returned, no byte passes that was not written to a connection before.
+//! Invariant: once `close` has returned, only bytes that were already written to a connection can pass.
 
 use std::fmt;
 use std::io;
@@ -29,9 +29,9 @@ const CLOSED: &str = "the links of this datacenter are closed for a drill";
 pub struct LinkGate(Arc<State>);
 
 struct State {
-    /// The own datacenter while the gate is closed.
+    /// This node's datacenter, set while the gate is closed.
     closed_for: watch::Sender<Option<DatacenterId>>,
-    /// The same for connections, which look at it with each read and write.
+    /// The same state as a flag, which connections check on each read and write.
     is_closed: AtomicBool,
 }
 
@@ -63,7 +63,7 @@ impl LinkGate {
         self.0.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Returns the own datacenter as soon as the gate is closed.
+    /// Returns this node's datacenter as soon as the gate is closed.
     async fn closed(self) -> DatacenterId {
         let mut state = self.0.closed_for.subscribe();
         match state.wait_for(Option::is_some).await.map(|state| *state) {
@@ -73,7 +73,7 @@ impl LinkGate {
     }
 
     /// # Errors
-    /// `ConnectionRefused` while it is closed.
+    /// `ConnectionRefused` while the gate is closed.
     pub(crate) fn check(&self) -> io::Result<()> {
         if self.is_closed() { Err(io::Error::new(io::ErrorKind::ConnectionRefused, CLOSED)) } else { Ok(()) }
     }
@@ -99,7 +99,8 @@ impl Members {
         GatedStream { stream, gate: self.gate().clone(), cut: Some(Box::pin(cut)) }
     }
 
-    /// Returns when the links to other datacenters are closed, if the certificate belongs to a node of one.
+    /// Returns when the links to other datacenters are closed, if the certificate belongs to a node of another
+    /// datacenter.
     async fn cut_off(&self, certificate: Option<CertificateDer<'static>>) {
         let own = self.gate().clone().closed().await;
         if certificate.is_some_and(|certificate| self.is_of(&certificate, own)) {
@@ -121,11 +122,11 @@ where
 }
 
 /// A connection that breaks when `cut` ends. That future is polled only while the gate is closed, and before the
-/// connection's task waits for its peer: every other read and write costs one look.
+/// connection's task waits for its peer. Every other read and write costs only one check of a flag.
 pub struct GatedStream<S> {
     stream: S,
     gate: LinkGate,
-    /// `None` once it is broken.
+    /// `None` once the connection is broken.
     cut: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 

@@ -28,7 +28,7 @@ where
 pub struct Secured<S, IO> {
     incoming: Pin<Box<S>>,
     identity: Identity,
-    /// As many as there are connections: `incoming` limits them.
+    /// At most one handshake per connection. `incoming` limits the number of connections.
     handshakes: JoinSet<Option<TlsStream<IO>>>,
 }
 

@@ -124,7 +124,7 @@ impl Identity {
         })))))
     }
 
-    /// From now on all clones are `new`.
+    /// Replaces the identity of all clones by `new`.
     pub fn replace(&self, new: &Identity) {
         let Loaded { ca_pem, certificate_pem, key_pem, bulk_client, grpc_client, grpc_server, .. } = &*new.loaded();
         let mut loaded = self.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -193,7 +193,7 @@ impl Identity {
         Arc::clone(&self.loaded().grpc_client)
     }
 
-    /// For the gRPC port: client certificates are required. `MembersOnly` checks whom they name.
+    /// For the gRPC port: client certificates are required. `MembersOnly` checks the names in them.
     pub(crate) fn grpc_server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.loaded().grpc_server)
     }

@@ -141,7 +141,8 @@ fn any_luck() -> impl Strategy<Value = Luck> {
 }
 
 proptest! {
-    /// Each event is accepted at least once, or counted as refused, and none arrives first behind a later one.
+    /// Each event is accepted at least once, or counted as refused, and none arrives for the first time after a later
+    /// one.
     #[test]
     fn every_event_arrives_at_least_once_and_in_order(
         is_event in prop::collection::vec(any::<bool>(), 1..300),

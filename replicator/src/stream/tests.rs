@@ -270,7 +270,7 @@ fn proposals_with_an_unknown_outcome_are_pulled_and_proposed_again() {
     assert_eq!(effects[0], Effect::Retry { after_ms: 100 });
     assert_eq!(step(&mut stream, 100, Event::Tick), [pull(3)]);
     assert_eq!(step(&mut stream, 101, Event::Pulled(batch(3, 5))), [propose(1, 3, 5)]);
-    // It had been applied: `apply` ignores the duplicate and returns its cursor (entry-never-skipped).
+    // The batch had been applied: `apply` ignores the duplicate and returns its cursor (entry-never-skipped).
     let effects = step(&mut stream, 102, applied(1, 5));
     assert_eq!(effects, [pull(5), Effect::Report(StreamState::Pulling)]);
 }

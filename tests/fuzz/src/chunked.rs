@@ -7,15 +7,15 @@ use http::Request;
 use meridian_sigv4::{ALGORITHM, ChunkVerifier, Claim, PayloadHash, Scope, SecretKey, Verifier, sign_policy};
 use meridian_upload_bodies::{ChunkFrames, ChunkedError, Trailers};
 
-/// No seed is signed with it, and no input can be.
+/// No seed is signed with this secret, and no input can be.
 const SECRET: &str = "of the fuzz target alone";
 const DAY: &str = "20150830";
 const DATE: &str = "20150830T123600Z";
 /// The signature of the request's head, which that of the first chunk covers.
 const HEAD_SIGNATURE: &str = "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9";
 
-/// Splitting a body changes nothing; its data passes once it is signed, and no body that was not signed, or changed
-/// afterwards.
+/// Checks that splitting a body does not change the result, and that a signed body is accepted. A body that was not
+/// signed, or was changed after signing, must not pass.
 pub fn check(input: &[u8]) {
     let step = 1 + input.len() % 7;
     let decoded = decode(None, input, input.len());
@@ -80,7 +80,7 @@ fn encode(data: &[u8], trailers: &Trailers, size: usize) -> Vec<u8> {
     if !trailers.is_empty() {
         let text: String = trailers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
         let signature = sign("AWS4-HMAC-SHA256-TRAILER", &PayloadHash::of(text.as_bytes()).to_string());
-        // It comes first, because the input may have a trailer of this name: the first one counts.
+        // The signature comes first, because the input may have a trailer of the same name and the first one counts.
         body.extend_from_slice(format!("x-amz-trailer-signature:{signature}\r\n").as_bytes());
         body.extend_from_slice(text.replace('\n', "\r\n").as_bytes());
     }

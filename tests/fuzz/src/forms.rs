@@ -33,7 +33,7 @@ pub fn check(input: &[u8]) {
 struct FormParts {
     fields: Vec<(String, String)>,
     file_name: String,
-    /// None: the form broke off in it.
+    /// `None` if the form ended in the middle of the file.
     file: Option<Vec<u8>>,
 }
 

@@ -57,7 +57,7 @@ fn settle(mut plan: GroupPlan, nodes: &[GroupNode]) -> (GroupPlan, usize) {
     panic!("no end after {steps_max} steps");
 }
 
-/// What holds when nothing is left to change.
+/// Checks the properties of a plan in which nothing is left to change.
 fn check_settled(plan: &GroupPlan, nodes: &[GroupNode]) {
     let members: BTreeSet<NodeId> = members(nodes).into_iter().map(|member| member.node).collect();
     if members.is_empty() {

@@ -1,4 +1,4 @@
-//! The policy against written-out cases, and against trying every set there is.
+//! The policy against written-out cases, and against an exhaustive search.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ fn a_node_stands_once_in_its_datacenter() {
     assert!(matches!(tree.add_node(datacenter(2), "r", NodeId(1), node), Err(PlacementError::UnknownDatacenter(_))));
 }
 
-/// Every ordered choice of `count` different nodes is too many; every subset behind every primary is enough.
+/// Trying every ordered choice of `count` nodes is too slow. Trying every subset with every primary is enough.
 fn every_set(nodes: &[NodeId]) -> Vec<LocalSet> {
     let mut sets = Vec::new();
     for primary in nodes {

@@ -142,7 +142,7 @@ fn data_moves_to_a_new_node_until_all_hold_as_much() {
     assert!((1..=3).all(|node| (2..=3).contains(&count(node).0) && count(node).1 == 2), "{:#?}", datacenter.state);
 }
 
-/// What the control group and the nodes make of steps.
+/// Models how the control group and the nodes execute steps.
 struct Datacenter {
     state: RepairState,
     steps: usize,

@@ -1,4 +1,4 @@
-//! Each command against a map in memory.
+//! Tests each command against a map in memory.
 
 use meridian_index::kv::MemoryKv;
 use meridian_types::{Incarnation, PartitionId, RequestId};
@@ -207,7 +207,7 @@ fn a_volume_that_was_never_opened_is_given_up_at_its_header() {
     assert_eq!(refused, Refusal::WrongState(VolumeState::Open), "it may hold what was acknowledged");
 }
 
-/// Of a node that leads the only partition and the catalog.
+/// The report of a node that leads the only partition and the catalog.
 fn node_report(source: u8, meta: u64, data: u64, reported_at: u64, held: Option<&str>) -> NodeReport {
     let WatermarkReport { source, data, reported_at, parked, held, .. } = report(source, meta, data, reported_at, held);
     let applied = vec![(PartitionId(0), at(meta)), (PartitionId::CATALOG, at(meta))];
@@ -258,7 +258,7 @@ fn a_node_that_was_given_mirrors_counts_from_zero_and_one_without_any_holds_up_n
         group.apply(reports(node, vec![node_report(1, 100, data, 1, None)]));
         group.registry().watermarks[0].data.raw()
     };
-    // Node 4 reports once, holds nothing, and is never heard again.
+    // Node 4 reports once, holds nothing, and never reports again.
     assert_eq!(data(&mut group, 4, 10), 10);
     assert_eq!(data(&mut group, 1, 20), 20);
     let given = Command::AssignMirrors { volumes: vec![mirror(1), mirror(2)], node: NodeId(2) };
@@ -267,7 +267,7 @@ fn a_node_that_was_given_mirrors_counts_from_zero_and_one_without_any_holds_up_n
     assert_eq!(data(&mut group, 2, 40), 40);
     assert_eq!(data(&mut group, 1, 70), 40);
 
-    // Who was first keeps a mirror; the other volume of the same command is given.
+    // The first assignment of a mirror stays. The other volume of the same command is assigned.
     let late = Command::AssignMirrors { volumes: vec![mirror(2), mirror(3)], node: NodeId(1) };
     assert_eq!(group.apply(late), Response::MirrorsAssigned);
     let mirrors = group.registry().mirrors;
@@ -306,7 +306,7 @@ fn a_moved_mirror_counts_from_the_first_report_that_knows_of_it() {
     assert_eq!(report(&mut group, 4, 30, 2), 30);
     assert_eq!(report(&mut group, 1, 95, 0), 30);
 
-    // Repeated it moves nothing, and starts nothing anew.
+    // A repeated command moves nothing and resets no progress.
     group.apply(moved(vec![mirror(1)]));
     assert_eq!(report(&mut group, 4, 50, 2), 50);
     let unknown = Command::MoveMirrors { volumes: vec![mirror(1)], from: NodeId(4), to: NodeId(9) };

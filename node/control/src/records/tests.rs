@@ -199,7 +199,7 @@ fn commands() -> Vec<Command> {
     ]
 }
 
-/// On disk for ever: a change of one of these needs a new version and a reader for the old one.
+/// These encodings are stored on disk permanently. Changing one needs a new version and a reader for the old one.
 #[test]
 fn golden_bytes() {
     let hexed: Vec<_> = rows().iter().map(|row| hex(&row.encode())).collect();

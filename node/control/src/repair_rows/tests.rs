@@ -185,7 +185,7 @@ fn a_whole_mirror_that_moves_holds_nothing_back_and_the_old_file_is_kept_until_t
     assert_eq!((registry.mirrors[&mirror(2)], registry.sealed_mirrors[&mirror(2)]), (NodeId(3), false));
     let files: Vec<_> = registry.replaced_files.iter().map(|file| (file.volume, file.whole)).collect();
     assert_eq!(files, [(mirror(1), false), (mirror(2), true)]);
-    // Node 1 is back: it is given what it still has, and node 3 has a file too many.
+    // Node 1 is back: it is assigned the mirror that it still has, and node 3 has a surplus file.
     group.apply(moved(&[2], 3, 1));
     group.apply(Command::CompleteMirrors { node: NodeId(1), volumes: vec![mirror(2)] });
     let registry = group.registry();

@@ -27,7 +27,7 @@ pub struct Stack {
     pub control: Control,
     pub clock: Arc<HybridClock>,
     pub volumes: Arc<VolumeSet>,
-    /// That of the volumes.
+    /// The disk of the volumes.
     pub disk: Arc<FaultDisk>,
     host: Arc<RaftHost>,
 }
@@ -114,7 +114,7 @@ impl Stack {
         Self::try_start_with(directory, boot_counter, VolumeOptions::default()).await
     }
 
-    /// With volumes that take no more than `size_max` bytes.
+    /// With volumes that accept no more than `size_max` bytes.
     pub async fn start_with_small_volumes(directory: &Path, size_max: u64) -> Self {
         Self::try_start_with(directory, 1, VolumeOptions { size_max }).await.unwrap()
     }
@@ -145,7 +145,7 @@ impl Stack {
         (fid, self.volumes.append(volume, fid.key, fid.cookie, data).await.unwrap())
     }
 
-    /// Waits until the registry says so.
+    /// Waits until `holds` returns true.
     pub async fn until(&self, holds: impl Fn(&Control) -> bool) {
         let mut changed = self.control.registry_changed();
         let waited = tokio::time::timeout(TIMEOUT, async {
@@ -161,7 +161,7 @@ impl Stack {
     }
 }
 
-/// Gives commands to the group without a `Control` around it: a node that stopped half way.
+/// Proposes commands to the group without a `Control`, to simulate a node that stopped half way.
 pub async fn propose_raw(directory: &Path, boot_counter: u64, commands: impl IntoIterator<Item = Command>) {
     let (host, _clock, volumes) = open(directory, VolumeOptions::default(), RealDisk::new());
     let machine = Arc::new(ControlMachine { datacenter: datacenter(1) });

@@ -6,9 +6,9 @@
 //! directory tree on one device).
 //!
 //! Invariants:
-//! - After a failed sync, or a failed write that is not for want of space, the whole disk has failed permanently: every
-//!   later write, sync, truncate, rename, create and remove returns `DiskError::Failed` (failed-sync-is-final). Reads
-//!   continue, because every format above is checksummed.
+//! - After a failed sync, or a failed write that is not caused by a full disk, the whole disk has failed permanently:
+//!   every later write, sync, truncate, rename, create and remove returns `DiskError::Failed` (failed-sync-is-final).
+//!   Reads continue, because every format above is checksummed.
 //! - A read is short only at the end of the file.
 //! - No data is durable before `sync_data`, and no name before `sync_directory`.
 

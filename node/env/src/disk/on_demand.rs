@@ -1,11 +1,12 @@
-//! Opens files when they are used, and closes those that are idle: a node has more volumes than it may have files open.
+//! Opens files when they are used, and closes those that are idle: a node has more volumes than its limit of open
+//! files.
 //!
 //! It wraps another disk and adds no failure of its own: a file that was closed is opened again by its path.
 //!
 //! Invariants:
 //! - A file with writes that are not synced stays open: a sync through another descriptor might not report their
 //!   failure (failed-sync-is-final).
-//! - Besides those, and the files in use at the moment, at most `open_max` are open.
+//! - Apart from such files and files that are in use, at most `open_max` are open.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -42,7 +43,7 @@ struct Shared {
     open_files: Arc<OpenFiles>,
     handle: RwLock<Option<Arc<dyn DiskFile>>>,
     used_at: AtomicU64,
-    /// Writes that were begun, and how many of them are surely synced.
+    /// The number of writes that were started, and how many of them are known to be synced.
     writes: AtomicU64,
     synced: AtomicU64,
 }
@@ -71,8 +72,8 @@ impl OnDemandDisk {
 }
 
 impl OpenFiles {
-    /// Adds a file that was opened just now. Closes idle ones when there are too many, a part of them at once, so that
-    /// the search for them is rare.
+    /// Adds a file that was opened just now. If too many files are open, closes several idle files at once, so that the
+    /// search for idle files is rare.
     fn opened(&self, file: &Arc<Shared>) {
         let mut files = self.files.lock();
         files.push(Arc::downgrade(file));

@@ -212,7 +212,7 @@ impl DiskFile for RealFile {
     }
 
     fn drop_cached(&self, offset: u64, length: u64) {
-        // A length of 0 would be the whole file. A refusal costs only cache.
+        // A length of 0 would mean the whole file. If the kernel refuses, only cache space is wasted.
         if let Some(length) = NonZeroU64::new(length) {
             let _ = rustix::fs::fadvise(&self.file, offset, Some(length), Advice::DontNeed);
         }

@@ -1,4 +1,4 @@
-//! Writes to many places of a large file: they share the memory that was reserved for whole parts.
+//! Writes to many places of a large file. These writes share the memory that was reserved for whole parts.
 //!
 //! A file first reserves each part that is written, because most files are written from the start to the end. A program
 //! that writes in random places would use the whole budget after a few writes, and the file would be stored again and
@@ -9,8 +9,8 @@
 //!                  pages that were written    │ parts that are put together and sent
 //! ```
 //!
-//! Invariants: pages, and parts that are sent, together never need more than the reservations; so a file that is
-//! stored waits for no memory.
+//! Invariants: the pages and the parts being sent together never need more memory than is reserved. A file that is
+//! being stored therefore never waits for memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,24 +19,25 @@ use super::Part;
 use crate::extents::Extents;
 use crate::write_buffer::Reservation;
 
-/// Fewer parts are stored as they are: too little memory is left besides the parts that are put together.
+/// With fewer parts, the parts are stored as they are, because too little memory would remain besides the parts being
+/// assembled.
 const PARTS_MIN: usize = 4;
-/// The share of the reservations that is kept for parts that are put together.
+/// The share of the reservations that is kept for parts being assembled.
 const SENDING_SHARE: usize = 8;
 const PAGES_IN_PART: u64 = 512;
 
 pub(super) struct ScatteredWrites {
     part_size: u64,
     page_size: u64,
-    /// By their number in the file. All of them are full pages.
+    /// The pages by their number in the file. All of them are full pages.
     pages: BTreeMap<u64, Box<[u8]>>,
-    /// What was written of the file.
+    /// The ranges of the file that were written.
     written: Extents,
     reservations: Vec<Reservation>,
 }
 
 impl ScatteredWrites {
-    /// Takes the parts over if they are many and have more room than bytes.
+    /// Converts the parts to pages if there are enough parts and they are at most half full.
     pub fn of(parts: &mut BTreeMap<u32, Part>, part_size: u64) -> Option<Self> {
         let page_size = (part_size / PAGES_IN_PART).max(1);
         let used: u64 = parts.values().map(|part| part.written.pages(page_size) * page_size).sum();
@@ -60,12 +61,12 @@ impl ScatteredWrites {
         Some(scattered)
     }
 
-    /// Memory for one more part.
+    /// Adds the memory of one more part.
     pub fn add(&mut self, reservation: Reservation) {
         self.reservations.push(reservation);
     }
 
-    /// How many parts may be put together and sent at the same time.
+    /// How many parts may be assembled and sent at the same time.
     pub fn sending_max(&self) -> usize {
         (self.reservations.len() / SENDING_SHARE).max(1)
     }
@@ -91,7 +92,7 @@ impl ScatteredWrites {
         self.written.insert(offset..at);
     }
 
-    /// Copies what was written of `range` into `bytes`, which begins there.
+    /// Copies the written bytes of `range` into `bytes`, which begins at the start of `range`.
     pub fn copy_to(&self, range: &Range<u64>, bytes: &mut [u8]) {
         for written in self.written.within(range.clone()) {
             let mut at = written.start;
@@ -106,7 +107,7 @@ impl ScatteredWrites {
         }
     }
 
-    /// What was not written of `range`.
+    /// The subranges of `range` that were not written.
     pub fn gaps(&self, range: Range<u64>) -> Vec<Range<u64>> {
         self.written.gaps(range)
     }
@@ -117,7 +118,7 @@ impl ScatteredWrites {
         written.into_iter().flat_map(|range| part_numbers(&range, self.part_size)).collect()
     }
 
-    /// Forgets what is behind the new end of the file.
+    /// Discards everything after the new end of the file.
     pub fn truncate(&mut self, size: u64) {
         self.written.truncate(size);
         self.pages.split_off(&size.div_ceil(self.page_size));

@@ -1,4 +1,4 @@
-//! Files over a store in memory: their content against a vector, and the write budget under pressure.
+//! Files over an in-memory store: their content compared with a vector, and the write budget under pressure.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -112,7 +112,7 @@ async fn writes_in_many_places_are_stored_together() {
     assert_eq!((store.content("k").unwrap().to_vec(), buffer.used_bytes()), (model, 0));
 }
 
-/// Six writers with a budget of two parts, while the store takes no bytes for a while.
+/// Six writers with a budget of two parts, while the store accepts no bytes for a while.
 #[tokio::test(start_paused = true)]
 async fn writers_wait_while_uploads_fail_and_the_budget_is_whole_afterwards() {
     let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(2 * PART));
@@ -169,7 +169,7 @@ async fn attributes_are_stored_without_the_content() {
     assert_eq!((mode(&store), store.content("k").unwrap().len()), (0o100_640.to_string(), 40));
 }
 
-/// A file with a part in memory that is not written any more, such as a log, and another one that needs the memory.
+/// One file has a part in memory and is no longer written, such as a log. Another file needs the memory.
 #[tokio::test(start_paused = true)]
 async fn an_idle_file_gives_its_memory_to_a_writer() {
     let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(PART));

@@ -60,7 +60,7 @@ impl World {
             here: self.here.get(key).cloned().into_iter().collect(),
         };
         let mut keys: Vec<KeyState> = keys.into_iter().filter(is_in_page).map(state).collect();
-        // One key at a time of those that only are here.
+        // Return the keys that exist only here, one at a time.
         if let Some(here_after) = here_after {
             keys.retain(|key| key.source.is_empty() && key.key.as_str() > here_after);
         }
@@ -236,7 +236,7 @@ proptest! {
         for number in 0..changes {
             world.source.insert(format!("k{:02}", number * 5), version(1_000 + number as u64));
         }
-        // Clients write here: the import leaves that alone.
+        // Clients write here. The import does not change their objects.
         let (version, etag) = (VersionId::Null, Some("own".to_owned()));
         let written = HereVersion { version, modified_ms: 5_000, etag, size: 1, is_imported: false, id: None };
         world.here.insert("k00".to_owned(), written.clone());

@@ -10,7 +10,7 @@ fn source(id: &str, modified_ms: u64, etag: Option<&str>) -> SourceVersion {
     SourceVersion { id, modified_ms, etag: etag.map(str::to_owned), size: 10 }
 }
 
-/// Shorter ids are not those of other stores.
+/// Pads an id, because other stores do not use shorter ids.
 fn long(id: &str) -> String {
     format!("{id:.>32}")
 }

@@ -1,11 +1,11 @@
 //! Merges the rows of another datacenter into this one (absence-is-merged): for a datacenter that is new, has lost its
 //! disks, or was away for longer than the logs reach back.
 //!
-//! Each row is joined with the one that is here, as if its log entry had arrived. So an empty partition is filled, a
-//! partition that went on alone keeps its own writes, and a part may be merged twice. The cursors move only when all
-//! rows are here, to what these contain; from there on the logs continue.
+//! Each row is joined with the local row, as if its log entry had arrived. So an empty partition is filled, a partition
+//! that continued in isolation keeps its own writes, and a part may be merged twice. The cursors move only after all
+//! rows are merged, to the log positions that these rows cover. Replication of the logs continues from there.
 //!
-//! Invariants: a part is merged completely or not at all, and only behind the one before it; a cursor never moves back;
+//! Invariants: a part is merged completely or not at all, and only after the previous part; a cursor never moves back;
 //! the log of an origin has no gap, because its entries before the new cursor are removed first.
 
 use bytes::Bytes;
@@ -59,7 +59,7 @@ enum Copied {
         row: RenameRow,
     },
     Bucket(Box<StoredBucket>),
-    /// Leads from the id of a bucket to its name, also for earlier buckets of that name.
+    /// Maps the id of a bucket to its name, also for earlier buckets of that name.
     BucketName(Bytes),
     User(Box<UserRow>),
     Group(Box<GroupRow>),
@@ -94,13 +94,14 @@ impl<P: Plant> Apply<'_, '_, P> {
     ) -> Result<Response, MachineError> {
         let known = copy_row(self.view)?;
         let row = match known {
-            // A partition that misses rows continues, whatever else is found out.
+            // The copy of an incomplete partition continues, whatever reason the new command gives.
             Some(row) if !again && !row.is_done() && (row.reason == reason || row.is_incomplete()) => row,
             Some(row) if row.began >= began => row,
             _ => {
                 let row = CopyRow::new(reason, began);
                 if row.is_incomplete() && self.state.next == Sequence::ZERO.next() {
-                    // Entries of its own log may come back, with stamps below what was closed since the start.
+                    // Entries of the local log may be restored, with stamps below the timestamps closed since the
+                    // start.
                     self.state.closed = Timestamp::ZERO;
                 }
                 self.view.put(keys::COPY.to_vec(), row.to_record());
@@ -153,7 +154,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Response::Copy { row: Some(Box::new(copy)), refusal: None })
     }
 
-    /// Moves the cursors to what the copied rows contain. Returns false while older entries are still to be removed.
+    /// Moves the cursors to the log positions that the copied rows cover. Returns false while older entries are still
+    /// to be removed.
     fn take_logs(&mut self, copy: &CopyRow) -> Result<bool, MachineError> {
         for log in &copy.logs {
             let (origin, to) = (log.origin(), log.at());
@@ -178,8 +180,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(true)
     }
 
-    /// The own log of a datacenter whose disks were lost goes on behind what others have of it. Nothing was written to
-    /// it since, because the partition is incomplete.
+    /// Continues the log of a datacenter whose disks were lost after the entries that other datacenters have. Nothing
+    /// was written to the log since the loss, because the partition is incomplete.
     fn take_head(&mut self, log: &CopiedLog) -> Result<bool, MachineError> {
         let Cursor { position, applied_through } = log.cursor;
         if position.sequence < self.state.next {
@@ -201,7 +203,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(keys::log_trimmed(log.origin()), last.to_record());
     }
 
-    /// Decodes a row, if this group can have it. It comes from another datacenter, so nothing about it is certain.
+    /// Decodes a row, if it is valid for this group. The row comes from another datacenter, so it is not trusted.
     fn copied(&self, row: &CopiedRow) -> Result<Copied, String> {
         let CopiedRow { key: place, value } = row;
         let misplaced = || format!("a row with the key {}", hex::encode(&place[..place.len().min(40)]));
@@ -268,7 +270,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     fn merge_copied(&mut self, copied: Copied) -> Result<(), MachineError> {
-        // A source that merges copied rows itself has some that none of its logs contains yet.
+        // A source that is itself merging copied rows has rows that none of its logs contains yet.
         self.state.greatest = self.state.greatest.max(copied.stamped());
         match copied {
             Copied::Version { bucket, key, row } => {
@@ -284,7 +286,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 Ok(())
             }
             Copied::Superseded { place, superseding, row } => {
-                // What stable-data has passed here was reclaimed, or waits for that.
+                // Rows that stable-data has passed here are already reclaimed, or are waiting to be reclaimed.
                 let is_due = superseding.timestamp > queries::stable(self.view)?.data;
                 if is_due && self.view.get(&place)?.is_none() {
                     self.view.put(place.to_vec(), row);

@@ -62,7 +62,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !row.is_active() {
             return Ok(Outcome::BucketGone);
         }
-        let settings = BucketSettings { home: row.settings.home, ..settings }; // it moves only under a write freeze
+        let settings = BucketSettings { home: row.settings.home, ..settings }; // moved only under a write freeze
         for name in row.settings.differences(&settings) {
             row.changes.insert(name, self.setting_stamp(stamp));
         }
@@ -90,8 +90,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::BucketUpdated)
     }
 
-    /// Performs what the members agreed on while `attempt` held the write freeze of each. The attempt must still hold
-    /// the catalog's write freeze, which the same entry lifts.
+    /// Performs the operation that the members agreed on while `attempt` held the write freeze of each member. The
+    /// attempt must still hold the catalog's write freeze, which the same entry lifts.
     pub(super) fn under_write_freeze(
         &mut self,
         stamp: Stamp,
@@ -117,7 +117,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(outcome)
     }
 
-    /// The id of the active bucket of this name, or of the next one.
+    /// The id of the active bucket of this name, or of the next bucket to be created with it.
     fn next_bucket_id(&self, name: &BucketName) -> Result<BucketId, MachineError> {
         let deletions = queries::bucket(self.view, name)?.map_or(0, |row| row.deletions);
         Ok(BucketId::derive(name, deletions))

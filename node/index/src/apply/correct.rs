@@ -3,8 +3,8 @@
 //! In the usual case a correction is merged like a log entry. Only two things differ: the bytes of a row with the same
 //! stamp are replaced, because they come from the same write, and a row that can't be decoded is overwritten.
 //!
-//! Invariants: a newer row stays, also a damaged one if a kept log has its write; a row that is missing is not restored
-//! if its deletion may have been settled since the comparison; on a replica whose row is right, a correction changes
+//! Invariants: a newer row is kept, even a damaged one if a kept log has its write; a missing row is not restored if
+//! its deletion may have been settled since the comparison; on a replica whose row is right, a correction changes
 //! nothing.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Sound, Timestamp};
@@ -22,7 +22,7 @@ use crate::rows::{ObjectVersion, VersionKind};
 
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn correct(&mut self, corrections: Vec<Correction>) -> Result<(), MachineError> {
-        // They come from another datacenter, so nothing about them is certain.
+        // The corrections come from another datacenter, so they are not trusted.
         let is_catalog = self.machine.partition.is_catalog();
         let corrections = corrections.into_iter().filter(|correction| correction.row.is_of_catalog() == is_catalog);
         for Correction { row, settled } in corrections {
@@ -62,13 +62,13 @@ impl<P: Plant> Apply<'_, '_, P> {
         };
         let mut may_leave_tombstone = right.kind == VersionKind::Tombstone;
         match stored {
-            // It may have been deleted since, and the tombstone removed.
+            // The object may have been deleted since the comparison, and its tombstone removed.
             Stored::Nothing if is_settled(&right) || settled_now > settled => return Ok(()),
             Stored::Nothing => self.place_whole(bucket, key, right, None)?,
             // The usage of the bucket counts the write already.
             Stored::Damaged => {
-                // The damaged row may be newer than what the other datacenter had. Then the log of its write is kept.
-                // If that can't be read, the correction is still better than the damaged row.
+                // The damaged row may be newer than the row of the other datacenter. In that case the log entry of its
+                // write is still kept. If the log can't be read, the correction is still better than the damaged row.
                 let newest = newest_kept(self.view, self.datacenter(), (bucket, key), &right);
                 right = newest.ok().flatten().unwrap_or(right);
                 may_leave_tombstone = right.kind == VersionKind::Tombstone;
@@ -87,7 +87,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 self.write_version(place.to_vec(), &right, Some(&known))?;
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) => {
-                // This datacenter has missed the newer write; nobody wrote at the same time.
+                // This datacenter has missed the newer write. The two writes were not concurrent.
                 right.cursors.advance(known.stamp.datacenter, known.origin);
                 self.place_whole(bucket, key, right, Some(*known))?;
             }

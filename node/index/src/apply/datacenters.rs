@@ -1,7 +1,7 @@
 //! The catalog's mutation of datacenters.
 //!
-//! The commands decide when a datacenter joins, leaves or is forgotten. This module refuses what no order of commands
-//! may do. Invariant: a change that was planned on another row than the present one changes nothing.
+//! The commands decide when a datacenter joins, leaves or is forgotten. This module refuses changes that are invalid in
+//! any order of commands. Invariant: a change that was planned on a row other than the current one changes nothing.
 
 use meridian_types::{Plant, Stamp};
 

@@ -1,7 +1,7 @@
 //! How far webhooks have received the events of a partition.
 //!
-//! Invariant: a progress never moves back, so that a leader that was replaced can't undo what its successor has
-//! committed.
+//! Invariant: the progress of a webhook never moves back, so a former leader can't undo the progress that its successor
+//! has committed.
 
 use meridian_replicator::DeliveryProgress;
 use meridian_types::Plant;

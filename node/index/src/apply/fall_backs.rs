@@ -1,7 +1,7 @@
 //! Fall-backs: a key whose newest bytes were lost with a datacenter returns to its newest complete version
 //! (`forgotten-leaves-last`).
 //!
-//! Invariants: a fall-back that was planned on another version than the present one changes nothing; the returned
+//! Invariants: a fall-back that was planned on a version other than the current one changes nothing; the restored
 //! version leaves the reclaim queue in the same write set, in every datacenter.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
@@ -46,7 +46,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         (version, lost): (VersionId, Stamp),
         to: Option<ReclaimName>,
     ) -> Result<Outcome, MachineError> {
-        // The lost datacenter may be the bucket's home: nobody else could repair its keys.
+        // The lost datacenter may be the bucket's home. If the home were enforced, no datacenter could repair the keys.
         match self.refusal(bucket)? {
             None | Some(Outcome::HomeElsewhere { .. }) => {}
             Some(refusal) => return Ok(refusal),
@@ -83,7 +83,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(outcome)
     }
 
-    /// Merges a row that an entry contains completely. If it is a fall-back, its bytes are in use again.
+    /// Merges a complete row from a log entry. If the row is a fall-back, its bytes are in use again.
     pub(super) fn place_whole(
         &mut self,
         bucket: BucketId,

@@ -1,9 +1,9 @@
-//! Versions that an import brings, and their removal while it runs.
+//! Imported versions, and their removal while the import runs.
 //!
 //! Invariants (import-yields): an import stores a version only where clients have neither written nor deleted anything
-//! in its row; a version that a client removed during the import leaves a tombstone that no stable time releases, so
-//! that a later pass of the import does not return it; what the import itself removes yields to every write of a
-//! client, also to one that is older and arrives later.
+//! in its row. A version that a client removed during the import leaves a tombstone that no stable time releases, so
+//! that a later pass of the import does not restore it. A removal by the import itself yields to every write of a
+//! client, even to one that is older and arrives later.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 
@@ -17,8 +17,8 @@ use crate::queries;
 use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Stores an imported version. The outcome is `PreconditionFailed` if its row must stay as it is: the version is
-    /// there already, or a client has changed it.
+    /// Stores an imported version. The outcome is `PreconditionFailed` if its row must stay as it is: the version
+    /// already exists, or a client has changed it.
     pub(super) fn import(
         &mut self,
         stamp: Stamp,
@@ -54,7 +54,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !row_meets(&existing, condition) {
             return Ok(Outcome::PreconditionFailed);
         }
-        // Of a null version that was written here, only that there is an original: its tombstone has to stay, too.
+        // A null version that was written here gets an empty original, because its tombstone must be kept too.
         let original = existing.original.clone().unwrap_or_default();
         let attributes = existing.body().map(|body| body.attributes_now());
         let now_unix_ms = stamp.timestamp.unix_ms();
@@ -114,7 +114,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !marker || version != VersionId::Null {
             return Ok(Outcome::PreconditionFailed);
         }
-        // Directly above the marker, as a fall-back: a write that has not arrived here is newer than the marker.
+        // The stamp is directly above the marker's, as in a fall-back: a write that has not arrived here is newer than
+        // the marker.
         let row = replacement(&existing, None);
         let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
         self.append_log(stamp, mutation.encode());
@@ -131,8 +132,8 @@ fn mode_of(version: VersionId) -> VersionMode {
     }
 }
 
-/// Whether an import may write over a row. Versions with ids never change at their source, but a null version does, and
-/// what an import has removed may come back.
+/// Whether an import may overwrite a row. Versions with ids never change at their source, but a null version does, and
+/// a version that an import has removed may reappear.
 fn may_replace(existing: &ObjectVersion, new: &New) -> bool {
     if !existing.is_imported() || existing.kind == VersionKind::Tombstone {
         return existing.is_imported();

@@ -17,7 +17,7 @@ use crate::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_M
 use crate::queries;
 use crate::rows::{Row, UploadRow, VersionKind, row};
 
-/// A value in the memory of requests and completed uploads. Discriminants are on disk: never reuse one.
+/// A remembered value of a request or a completed upload. Discriminants are on disk: never reuse one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Remembered {
     Outcome(Outcome),
@@ -101,7 +101,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             Operation::FallBack { bucket, key, version, lost, to } => {
                 self.fall_back(stamp, (bucket, key), (version, lost), to.map(|to| *to))?
             }
-            Operation::Traced { .. } => Outcome::Misdirected, // it has one trace context
+            Operation::Traced { .. } => Outcome::Misdirected, // an operation has at most one trace context
             Operation::LendChunks { bucket, key, version, to } => self.lend_chunks(stamp, bucket, &key, version, to)?,
             Operation::TakeChunksV1 { bucket, key, body, condition, name } => {
                 self.take_chunks(stamp, (bucket, key), *body, &condition, (name, Vec::new()))?
@@ -125,7 +125,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(outcome)
     }
 
-    /// The outcome stored under a key of the memory.
+    /// The remembered outcome that is stored under `key`.
     pub(super) fn remembered(&self, key: &[u8]) -> Result<Option<Outcome>, MachineError> {
         match queries::read(self.view, key)? {
             None => Ok(None),

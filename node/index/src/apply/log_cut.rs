@@ -1,8 +1,9 @@
-//! Removes log entries that not every member has, and keeps their tombstones apart until all members have them.
+//! Removes log entries that not every member has, and tracks their tombstones separately until all members have them.
 //!
-//! Tombstones are released by a pass over the logs (`stable`). One whose entry is removed early gets a marker, and so
-//! does one that came with a copied state: the pass continues with these. So a member that was away for longer than the
-//! logs reach back finds every tombstone that it has not applied when it copies the partition (trim-the-released).
+//! Tombstones are released by a pass over the logs (`stable`). A tombstone gets a marker if its entry is removed early
+//! or if it came with a copied state. The pass then also processes the marked tombstones. So a member that was away for
+//! longer than the logs reach back finds every tombstone that it has not applied when it copies the partition
+//! (trim-the-released).
 //!
 //! Invariants: an entry above the released ones is removed only in the write set that marks its tombstone; a command
 //! removes a bounded number of entries.
@@ -72,11 +73,12 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(more)
     }
 
-    /// Marks the tombstone with this stamp in an object's row, if it is there: no log entry leads to it.
+    /// Marks the tombstone with this stamp in an object's row, if it exists, because no log entry refers to it.
     pub(super) fn save_tombstone(&mut self, stamp: Stamp, object_row: &[u8]) -> Result<(), MachineError> {
         let found = queries::place_and_version(self.view, object_row.to_vec())?;
         let is_there = found.is_some_and(|(_, row)| row.stamp == stamp && row.kind == VersionKind::Tombstone);
-        // The tombstone of a lost version is older than its log entry: its stamp does not say who has it, so it stays.
+        // The tombstone of a lost version is older than its log entry. Its stamp does not show which members have it,
+        // so it is kept.
         let is_dated = stamp.datacenter.get() != FALL_BACK_DATACENTER;
         if is_there && is_dated && !self.plant.has(Planted::CutTombstonesForgotten) {
             self.view.put(keys::due_tombstone(stamp, object_row), Vec::new());

@@ -1,7 +1,8 @@
 //! The steps of a rename without moving bytes (`moves`).
 //!
-//! Invariants: the partition that takes the chunks decides, once; the old name is removed by a tombstone directly above
-//! the version that was moved, so that every other write of that key wins against it, in each datacenter.
+//! Invariants: the partition that takes the chunks decides the outcome, exactly once. The old name is removed by a
+//! tombstone directly above the version that was moved, so that every other write of that key wins against it, in each
+//! datacenter.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Stamp, Timestamp};
@@ -67,7 +68,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
             return Ok(Outcome::LoanDecided(decided.into()));
         }
-        // Behind the horizon, a missing decision means that the chunks were not taken.
+        // At or below the horizon, a missing decision means that the chunks were not taken.
         if name.lent.timestamp <= self.horizon {
             return Ok(Outcome::TookTooLong);
         }
@@ -125,7 +126,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         is_taken: bool,
     ) -> Result<Outcome, MachineError> {
         let Some(row) = loan(self.view, bucket, &key, version)?.filter(|row| row.lent == lent) else {
-            return Ok(Outcome::LoanEnded); // another node was faster
+            return Ok(Outcome::LoanEnded); // another node ended the loan first
         };
         if is_taken {
             return self.remove_old_name(stamp, bucket, OldName { key, version, origin: row.origin }, row.chunks);
@@ -135,7 +136,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::LoanEnded)
     }
 
-    /// Neither a write freeze nor a home refuses this: it was decided before, and adds nothing to the bucket.
+    /// Neither a write freeze nor a home blocks this removal: it was decided earlier, and adds nothing to the bucket.
     pub(super) fn remove_old_name(
         &mut self,
         stamp: Stamp,
@@ -151,7 +152,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             self.stamped(stamp);
             return Ok(Outcome::LoanEnded);
         }
-        // It has seen the version, and so no write was lost.
+        // The tombstone's cursors include the version, so the removal does not count as a conflict.
         let mut cursors = self.state.cursors.clone();
         cursors.advance(version.datacenter, origin);
         let tombstone = ObjectVersion {
@@ -200,10 +201,10 @@ impl<P: Plant> Apply<'_, '_, P> {
     /// Removes up to `limit` marks and decisions of old moves. Returns their number.
     ///
     /// A search for unused needles that began before a move has either seen the chunks under the old key, or finds the
-    /// mark: it stops when the horizon has passed its beginning.
+    /// mark. The search stops when the horizon has passed its start time.
     ///
-    /// Another datacenter may have replaced the old version after its removal here, and so it may be queued under a
-    /// later stamp. All such writes have arrived when a mark is due. It then waits for the rows queued so far.
+    /// Another datacenter may have replaced the old version after its removal here, so that version may be queued under
+    /// a later stamp. All such writes have arrived when a mark is due. The mark then waits for the rows queued so far.
     pub(super) fn forget_moves(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let OldMoves { marks_end, decisions_end } = OldMoves::read(self.view, settled)?;
         let marks = queries::collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {
@@ -227,14 +228,14 @@ impl<P: Plant> Apply<'_, '_, P> {
                 continue;
             }
             self.view.delete(place);
-            // Usually its log entry has released it. That of a copied row does not.
+            // Usually the tombstone's log entry has released it already, but not if the row was copied.
             self.release_version(tombstone, object_row)?;
         }
         decisions.into_iter().for_each(|row| self.view.delete(row));
         Ok(count)
     }
 
-    /// Whether a version is lent: its row in the reclaim queue waits for the decision.
+    /// Whether a version is lent. If so, its row in the reclaim queue waits for the decision.
     pub(super) fn is_lent(&self, bucket: BucketId, key: &ObjectKey, version: Stamp) -> Result<bool, MachineError> {
         Ok(self.view.get(&keys::loan(bucket, key, version))?.is_some())
     }

@@ -199,7 +199,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(outcome)
     }
 
-    /// Changes the annotations of a version. The log gets the whole row, so that it can be merged wherever it arrives.
+    /// Changes the annotations of a version. The log entry contains the whole row, so that it can be merged wherever it
+    /// arrives.
     pub(super) fn annotate(
         &mut self,
         stamp: Stamp,
@@ -230,7 +231,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
         }
         if let Some(Retention { mode: RetentionMode::Compliance, until_unix_ms }) = body.attributes.retention {
-            // The retention that was set with the write also counts among those that no merge reverts.
+            // The retention that was set with the write also counts as a retention that no merge reverts.
             let annotations = body.annotations.get_or_insert_default();
             annotations.compliance_until_unix_ms = annotations.compliance_until_unix_ms.max(until_unix_ms);
         }
@@ -273,7 +274,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.store_named(stamp, (bucket, key), new, before, Vec::new())
     }
 
-    /// `store` of an object that had these names before.
+    /// Like `store`, for an object that had these names before.
     pub(super) fn store_named(
         &mut self,
         stamp: Stamp,

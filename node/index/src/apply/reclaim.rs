@@ -1,5 +1,5 @@
-//! Removes rows whose bytes are deleted, and log entries that every member has applied. Keeps the horizon behind which
-//! needles that no row refers to can be deleted.
+//! Removes rows whose bytes are deleted, and log entries that every member has applied. Maintains the horizon: older
+//! needles can be deleted if no row refers to them.
 //!
 //! Invariants: nothing is removed above the committed stable times (reclaim-after-all-members, trim-the-released); a
 //! log keeps its last entry; one command removes a bounded number of entries; the horizon only rises.
@@ -30,7 +30,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 && let Superseded::Version(version) = row.superseded
                 && self.is_lent(row.bucket, &row.key, version)?
             {
-                continue; // its chunks may come back
+                continue; // its chunks may be used again
             }
             self.view.delete(row.row_key());
         }
@@ -61,7 +61,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             self.state.cursors.get(origin)
         };
         let through = through.min(released);
-        // events-wait-for-accept: the own log has the events that this datacenter reports.
+        // events-wait-for-accept: the local log holds the events that this datacenter reports.
         let hold = match origin == self.datacenter() && !self.plant.has(Planted::EventLogTrimmed) {
             true => EventHold::read(self.view, last.sequence)?,
             false => None,
@@ -80,7 +80,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             let (hash, entry) = value.split_first_chunk::<LOG_HASH_LENGTH>().ok_or_else(|| IndexError::key(row))?;
             removed.push(row.to_vec());
-            // Only the last one's stamp is needed.
+            // Only the stamp of the last entry is needed.
             trimmed = Some((LogPosition { origin, incarnation, sequence, hash: EntryHash(*hash) }, entry.to_vec()));
             Ok(Step::Next)
         })?;

@@ -1,5 +1,5 @@
-//! Batches of another datacenter's log: applied exactly once, in order, completely or not at all. Those of the own log
-//! are entries that this datacenter has lost and takes back from another one.
+//! Batches of another datacenter's log: applied exactly once, in order, completely or not at all. Batches of the local
+//! log contain entries that this datacenter has lost and recovers from another datacenter.
 //!
 //! A remote mutation is not checked against conditions, write freezes or the catalog, because it has already happened
 //! (entry-never-skipped). Invariants: the cursor, the kept entries and the merged rows are in one write set; a batch
@@ -24,7 +24,7 @@ use crate::rows::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn remote(&mut self, batch: &Batch) -> Result<RemoteOutcome, MachineError> {
         let origin = batch.after.origin;
-        // The own log ends at its head, which its next local entry moves.
+        // The local log ends at its head, which the next local entry moves.
         let is_own = origin == self.datacenter();
         let cursor = if is_own { self.head()? } else { queries::cursor(self.view, origin)? };
         let CheckedBatch { entries, cursor: reached } = match check_batch(&cursor, batch) {
@@ -65,14 +65,14 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(RemoteOutcome::Applied(reached))
     }
 
-    /// The end of the own log, as a cursor that other datacenters have for it.
+    /// The end of the local log, in the form of the cursor that other datacenters keep for it.
     fn head(&self) -> Result<Cursor, MachineError> {
         let LogHead { position, closed } = queries::log_head(self.view, self.datacenter())?;
         Ok(Cursor { position, applied_through: closed })
     }
 
-    /// Appends an entry of the own log that the last replica of this datacenter has not received, and another
-    /// datacenter has (`explicit-restart`). What its upload has left here belongs to the object.
+    /// Appends an entry of the local log that another datacenter has, but the last replica of this datacenter has not
+    /// received (`explicit-restart`). Parts that the entry's upload has left here belong to the object.
     fn take_back(&mut self, entry: &LogEntry, hash: EntryHash, mutation: &Mutation) -> Result<(), MachineError> {
         if let Mutation::Object { bucket, key, kind: VersionKind::Object(body), .. } = mutation {
             self.end_completed_uploads(entry.stamp, *bucket, key, body)?;
@@ -166,7 +166,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         match mutation {
             Mutation::Annotated { bucket, key, row } => {
                 let existing = queries::version_row(self.view, bucket, &key, row.version)?;
-                // Every datacenter has applied the write. Without a row it was deleted, and its tombstone released.
+                // Every datacenter has applied the write. If no row exists, the version was deleted and its tombstone
+                // released.
                 if existing.is_none() && row.stamp.timestamp <= queries::stable(self.view)?.settled {
                     return Ok(());
                 }

@@ -1,10 +1,10 @@
-//! Releases what is not needed once every member has it (reclaim-after-all-members, concurrency-without-clocks):
+//! Releases data that is not needed once every member has it (reclaim-after-all-members, concurrency-without-clocks):
 //! tombstones, and the cursors that rows keep to detect concurrency.
 //!
 //! The logs determine which rows are due. Their entries are in the order of their stamps, so one pass over each
 //! origin's log finds every row once, and a write costs nothing extra for its later release. Superseded rows need no
-//! pass: they are ordered as stable-data passes them, and `queries::reclaimable` reads them up to it. This module
-//! removes no bytes and no log entries: `reclaim` does.
+//! pass: they are sorted in the order in which stable-data passes them, and `queries::reclaimable` reads them up to
+//! stable-data. This module removes no bytes and no log entries: `reclaim` does.
 //!
 //! Invariants: nothing is released above the committed stable times; a row that has changed since its entry is released
 //! by the entry of its change; one command releases a bounded number of rows.
@@ -55,10 +55,10 @@ enum Target {
 }
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Adopts the stable times and releases what they have passed. Returns true if more is due.
+    /// Adopts the stable times and releases the rows that they have passed. Returns true if more is due.
     ///
     /// A partition that merges copied rows releases nothing: the view that it reads may be older than a tombstone that
-    /// is here, and the key would return (absence-is-merged).
+    /// is stored here, and the deleted key would reappear (absence-is-merged).
     pub(super) fn stable(&mut self, times: StableTimes) -> Result<bool, MachineError> {
         let copy = queries::copy_row(self.view)?;
         if copy.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
@@ -69,7 +69,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         let through = if self.plant.has(Planted::TombstoneDroppedEarly) {
             self.state.closed
         } else {
-            row.times.settled // reclaim-after-all-members: only what all have seen
+            row.times.settled // reclaim-after-all-members: only rows that all members have seen
         };
         let others: Vec<DatacenterId> = self.state.cursors.iter().map(|(origin, _)| origin).collect();
         let mut room = RELEASES_IN_COMMAND_MAX;
@@ -137,7 +137,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(());
         }
         if version.is_removal_during_import() {
-            return Ok(()); // the import would return what a client has removed (import-yields)
+            return Ok(()); // the import would restore a version that a client removed (import-yields)
         }
         if version.kind == VersionKind::Tombstone {
             self.view.delete(place);

@@ -71,7 +71,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// Writes a version to its row. A tombstone goes where listings do not scan it, once the partition may do so.
+    /// Writes a version to its row. A tombstone is stored outside the range that listings scan, once the partition has
+    /// enabled that.
     pub(super) fn write_version(
         &mut self,
         row: Vec<u8>,
@@ -94,7 +95,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// The bucket has a version with an id of its own. `has_name`: clients name it by the id that it had at its source.
+    /// Records that the bucket has a version with an id of its own. `has_name`: clients address the version by the id
+    /// that it had at its source.
     fn mark_versioned(&mut self, bucket: BucketId, has_name: bool) -> Result<(), MachineError> {
         let marker = keys::versions_marker(bucket);
         let known = self.view.get(&marker)?;

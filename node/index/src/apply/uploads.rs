@@ -132,7 +132,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(response)
     }
 
-    /// A write freeze does not refuse this, because it adds nothing to the bucket.
+    /// A write freeze does not block an abort, because it adds nothing to the bucket.
     pub(super) fn abort_upload(
         &mut self,
         stamp: Stamp,

@@ -27,7 +27,7 @@ pub(super) struct UsageChanges {
 }
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Counts further rows, which an earlier release has written. Returns true if more are left.
+    /// Counts more of the rows that an earlier release has written. Returns true if more are left.
     pub(super) fn count_usage(&mut self, rows_max: u32) -> Result<bool, MachineError> {
         let start = counted_below(self.view)?.max(keys::OBJECTS.to_vec());
         let rows_max = rows_max.clamp(1, ROWS_COUNTED_MAX) as usize;
@@ -79,8 +79,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok((before, after))
     }
 
-    /// The version in `row` was replaced, and perhaps the current object of its key: each is given as its size before
-    /// and after.
+    /// Records that the version in `row` was replaced, and perhaps also the current object of its key. Each is given as
+    /// its size before and after the change.
     pub(super) fn version_replaced(
         &mut self,
         bucket: BucketId,
@@ -94,14 +94,14 @@ impl<P: Plant> Apply<'_, '_, P> {
         if replaced != version.1 && self.is_counted(row)? {
             replace(&mut self.usage_of(bucket)?.versions, replaced, version.1);
         }
-        // The current object counts with the first row that its key can have.
+        // The current object is counted together with the first possible row of its key.
         if current.0 != current.1 && self.is_counted(&keys::object_null(bucket, key))? {
             replace(&mut self.usage_of(bucket)?.objects, current.0, current.1);
         }
         Ok(())
     }
 
-    /// The part in a row was replaced; `None` stands for no part.
+    /// Records that the part in a row was replaced; `None` stands for no part.
     pub(super) fn part_replaced(
         &mut self,
         bucket: BucketId,

@@ -49,10 +49,10 @@ fn a_settled_tombstone_counts_as_nothing_and_its_absence_is_no_evidence() {
     assert_eq!(compare((tombstone(11), &settled), (Stored::Nothing, &settled)), Verdict::Equal);
     // A delete between 9 and 12 may have been applied and removed, or the object was lost.
     assert_eq!(compare((object(9, 1), &settled), (Stored::Nothing, &settled)), Verdict::Differs(None));
-    // While the tombstone is there, it says that.
+    // While the tombstone exists, it shows that the object was deleted.
     assert_eq!(compare((object(9, 1), &settled), (tombstone(11), &settled)), winner(tombstone(11)));
     assert_eq!(compare((object(13, 1), &settled), (Stored::Nothing, &settled)), winner(object(13, 1)));
-    // The other one has settled a delete that has not arrived here.
+    // The other datacenter has settled a delete that has not arrived here.
     let behind = at([20, 11], 5);
     assert_eq!(compare((object(9, 1), &behind), (Stored::Nothing, &settled)), Verdict::InFlight);
 }

@@ -1,5 +1,5 @@
-//! Datacenters that have exchanged their logs in part are compared: nothing that is on its way is reported, and every
-//! row that was changed behind their backs is found and corrected.
+//! Datacenters that have exchanged their logs in part are compared: no change in transit is reported, and every row
+//! that was changed outside `apply` is found and corrected.
 
 use meridian_replicator::StableTimes;
 use meridian_types::Sound;
@@ -15,7 +15,7 @@ use crate::{BucketSettings, Change, Command, Operation, Outcome, VersionListQuer
 const KEYS: [&str; 5] = ["a", "a/b", "b", "c", "d"];
 const DATACENTERS: u8 = 3;
 
-/// Compares a partition of two datacenters, twice where something was on its way.
+/// Compares a partition of two datacenters, and repeats the comparison where a change was in transit.
 fn compare(here: &Group, there: &Group) -> Vec<Difference> {
     let mut comparison = Comparison::new(here.machine, Sound);
     let mut found: Vec<Difference> = Vec::new();
@@ -42,13 +42,13 @@ enum Act {
         key: usize,
         kind: u8,
     },
-    /// Up to so many entries of one datacenter's log.
+    /// Pulls up to this many entries of one datacenter's log.
     Pull {
         to: usize,
         from: usize,
         entries: usize,
     },
-    /// Releases what all have.
+    /// Releases the rows that all datacenters have.
     Settle,
 }
 
@@ -122,7 +122,7 @@ fn correct(group: &mut Group, corrections: Vec<Correction>) {
     assert_eq!(group.apply(&Command::Correct { corrections }), crate::Response::Done);
 }
 
-/// Changes a row in one of several ways, without the knowledge of the partition.
+/// Changes a row in one of several ways, bypassing the state machine.
 fn spoil(group: &mut Group, row: &[u8], how: u8) {
     let value = group.kv.get(row).unwrap().unwrap();
     let changed = match how {
@@ -221,7 +221,7 @@ fn one_row_among_many_is_found_with_few_requests() {
     assert_eq!(comparison.compared().rows, 5000);
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].name(), (Some(BUCKET), "key 3777".to_owned()));
-    // A datacenter that has lost nearly everything gets all of it named, in pages.
+    // If a datacenter has lost nearly everything, all missing rows are reported, in pages.
     let empty = Group::new(2);
     let mut lost = empty.clone();
     let state = there.kv.rows().iter().filter(|(row, _)| row[0] != b'o');
@@ -243,7 +243,8 @@ fn writes_of_both_sides_are_no_difference_before_they_have_arrived() {
     assert_eq!(compare(&here, &there), []);
 }
 
-/// A row that was deleted everywhere must not return because one side read it before, and the other one afterwards.
+/// A row that was deleted everywhere must not reappear because one side read it before the delete, and the other side
+/// after it.
 #[test]
 fn a_settled_delete_is_not_undone_by_a_late_correction() {
     let (mut here, mut there) = (Group::new(1), Group::new(2));

@@ -1,5 +1,5 @@
 //! Random writes, deletes and uploads in several datacenters, while the rows are counted in small steps. After each
-//! step the counts equal the rows, and at the end what a client can list.
+//! step the counts equal the rows, and at the end they equal what a client can list.
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 

@@ -129,7 +129,7 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
     }
 
     let is_stopped = Arc::new(AtomicBool::new(false));
-    // Node 2 is about to leave, and takes no requests any more.
+    // Node 2 is about to leave, and no longer accepts requests.
     let metas = vec![nodes[0].meta.clone(), nodes[2].meta.clone()];
     let writers: Vec<_> =
         (0..16).map(|writer| tokio::spawn(write(metas.clone(), writer, is_stopped.clone()))).collect();

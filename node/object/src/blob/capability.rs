@@ -7,11 +7,12 @@
 //!
 //! Keys are assigned in rows of a power of two. A client requests `count` fids and gets the first; the others are
 //! `FID_1`, `FID_2` and so on, with the same cookie. Both MACs are HMAC-SHA256 under separate keys, derived from the
-//! cluster's.
+//! cluster key.
 //!
-//! New cookies are made under the version of the cluster key in use. Those of older versions stay valid, because
-//! clients store fids for ever, even if the version was retired. Tokens are valid for minutes, and so are those of a
-//! replaced version. Neither names its version: a node that may not know all versions can't refuse a fid for good.
+//! New cookies are made under the version of the cluster key in use. Cookies of older versions stay valid, because
+//! clients store fids for ever, even if the version was retired. Tokens are valid for minutes, including those of a
+//! replaced version. Neither a cookie nor a token names its key version, so a node that may not know all versions can't
+//! refuse a fid definitively.
 //!
 //! Invariants: a cookie can only be guessed by chance, for reading and for writing; a fid beyond the end of its row is
 //! invalid; MACs are compared in constant time.
@@ -55,7 +56,7 @@ impl BlobAddress {
 pub struct BlobGrant {
     pub first: Fid,
     pub count: u64,
-    /// Allows its holder to write them until it expires.
+    /// Allows its holder to write these fids until the token expires.
     pub token: String,
 }
 
@@ -67,7 +68,7 @@ fn row_bits(count: u64) -> u32 {
 /// Creates and checks cookies and tokens.
 pub(crate) struct Capabilities {
     keys: ClusterKeys,
-    /// Of the keys as they were after so many changes.
+    /// The change count of `keys`, and the keys that were derived at that count.
     derived: RwLock<(u64, Arc<Derived>)>,
 }
 
@@ -75,7 +76,7 @@ pub(crate) struct Capabilities {
 struct Derived {
     /// The version in use first.
     versions: Vec<VersionKeys>,
-    /// Those of retired versions make cookies only.
+    /// The keys of retired versions, which are used only for cookies.
     retired_cookies: Vec<Deriver>,
 }
 
@@ -162,8 +163,8 @@ impl VersionKeys {
 }
 
 impl Objects {
-    /// Assigns `count` fids of one volume of this node that accepts appends: one that is dropped as a whole if the
-    /// blobs have a time to live.
+    /// Assigns `count` fids in one writable volume of this node. If the blobs have a time to live, the volume is one
+    /// that is dropped as a whole.
     ///
     /// # Errors
     /// `InvalidArgument` for no fids or more than `COUNT_MAX`; `Impossible` names what is missing for the code;
@@ -196,7 +197,7 @@ impl Objects {
     /// Whether a token currently allows writing and deleting this blob.
     ///
     /// # Errors
-    /// `Unavailable`: it can't be known now.
+    /// `Unavailable`: this node can't decide now, because it may be missing a version of the cluster key.
     pub fn is_blob_token(&self, address: BlobAddress, token: &str) -> Result<bool, BlobError> {
         let capabilities = &self.inner.capabilities;
         match capabilities.is_valid(address, token, self.inner.now_unix_ms()) && capabilities.is_ours(address) {
@@ -208,7 +209,8 @@ impl Objects {
     /// The fid of an assigned address.
     ///
     /// # Errors
-    /// `NotAssigned`; `Unavailable`: it can't be known now.
+    /// `NotAssigned`; `Unavailable`: this node can't decide now, because it may be missing a version of the cluster
+    /// key.
     pub(super) fn assigned(&self, address: BlobAddress) -> Result<Fid, BlobError> {
         let capabilities = &self.inner.capabilities;
         match address.fid().filter(|_| capabilities.is_ours(address)) {

@@ -1,7 +1,7 @@
-//! Deletes a blob: durably in the datacenter that owns its volume. All others follow, within about a second or as soon
-//! as they are connected again: they fetch the deletes of the volumes that they mirror.
+//! Deletes a blob durably in the datacenter that owns its volume. The other datacenters fetch the deletes of the
+//! volumes that they mirror, within about a second or as soon as they are connected again.
 //!
-//! Invariant: success means that the owner's delete journals name it, on every replica.
+//! Invariant: success means that the owner's delete journals contain the blob on every replica.
 
 use super::{BlobAddress, BlobError};
 use crate::{Objects, RemoteError};
@@ -10,7 +10,8 @@ impl Objects {
     /// Deletes a blob and returns its size in bytes.
     ///
     /// # Errors
-    /// `NotFound`; `Unavailable` when a replica could not be reached: some may have deleted it, repeat the delete.
+    /// `NotFound`; `Unavailable` when a replica could not be reached. Some replicas may have deleted the blob, so
+    /// repeat the delete.
     pub async fn delete_blob(&self, address: BlobAddress) -> Result<u64, BlobError> {
         let opened = match self.open_blob(address).await {
             Ok(opened) => opened,
@@ -31,7 +32,7 @@ impl Objects {
             })?;
         } else {
             self.inner.remote.delete_at_owner(fid).await.map_err(|error| match error {
-                // The mirror here still has what the owner has already deleted.
+                // The mirror here still has a blob that the owner has already deleted.
                 RemoteError::NotFound { .. } => BlobError::NotFound,
                 RemoteError::Unreachable { datacenter, .. } => BlobError::Unavailable(format!(
                     "the blob's volume belongs to datacenter {datacenter}, where a node can't be reached; repeat the delete"

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! The head is first, so that one read of a small blob returns all of it. It needs no checksum of its own: it is part
-//! of the needle's data, and so covered by the needle's.
+//! of the needle's data, and so covered by the needle's checksum.
 //!
 //! Invariants: `decode` accepts exactly what `encode` produces; data that does not begin with a head is not a blob.
 
@@ -84,8 +84,8 @@ impl Head {
     }
 }
 
-/// When the blob expires whose needle begins with these bytes, in Unix time in ms; 0 for never. `None` if they begin no
-/// blob. The first `BLOB_START_SIZE` bytes suffice.
+/// The expiry time of the blob whose needle begins with these bytes, in Unix time in ms; 0 for never. `None` if the
+/// bytes are not the start of a blob. The first `BLOB_START_SIZE` bytes suffice.
 pub fn blob_expiry(first: &[u8]) -> Option<u64> {
     let fixed: &[u8; FIXED_SIZE] = first.first_chunk()?;
     let size = FIXED_SIZE + usize::from(fixed[6]) + usize::from(fixed[7]);
@@ -94,7 +94,7 @@ pub fn blob_expiry(first: &[u8]) -> Option<u64> {
     (is_head && usize::from(u16::from_le_bytes([fixed[4], fixed[5]])) == size).then_some(expires)
 }
 
-/// Writes the data's checksum into an encoded head: it is known only once all data has arrived.
+/// Writes the data's checksum into an encoded head. The checksum is known only once all data has arrived.
 pub(super) fn set_checksum(bytes: &mut [u8], checksum: u64) {
     bytes[CHECKSUM_AT..CHECKSUM_AT + 8].copy_from_slice(&checksum.to_le_bytes());
 }

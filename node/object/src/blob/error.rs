@@ -7,7 +7,8 @@ use crate::{ObjectError, StreamError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
-    /// Never written, deleted, expired, or another cookie; the client can't distinguish them.
+    /// The blob was never written, was deleted, has expired, or has another cookie. The client can't distinguish these
+    /// cases.
     #[error("there is no such blob")]
     NotFound,
     /// This cluster never assigned the fid, or the row is shorter.

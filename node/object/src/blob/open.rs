@@ -16,7 +16,8 @@ use crate::bytes_out::{Source, open_stream};
 use crate::memory::{SMALL_SIZE_MAX, trim};
 use crate::{ByteStream, ObjectError, Objects, Preconditions, RangeSpec, RemoteError};
 
-/// The size of the first read: the whole of most blobs, and no more than may be held for a slow client.
+/// The size of the first read. It covers most blobs completely, and does not exceed the memory allowed for a slow
+/// client.
 const FIRST_READ_SIZE: u32 = SMALL_SIZE_MAX as u32;
 
 /// The metadata of a blob.
@@ -117,10 +118,10 @@ impl OpenBlob {
         range.map_or(Ok(0..self.info.size), |range| range.resolve(self.info.size))
     }
 
-    /// `range` of the data, which must be within it.
+    /// Reads `range`, which must be within the blob's data.
     ///
     /// # Errors
-    /// As `open_blob`, for the first piece; later ones are errors of the stream.
+    /// As `open_blob`, for the first piece. The stream reports failures of later pieces.
     pub async fn body(self, range: Range<u64>) -> Result<BlobBody, BlobError> {
         let Self { objects, fid, head_size, needle_size, permit, first, .. } = self;
         if range.end <= first.len() as u64 {
@@ -137,7 +138,7 @@ impl OpenBlob {
 
 /// Bytes of a blob being sent.
 pub enum BlobBody {
-    /// They were read together with the head.
+    /// The bytes were read together with the head.
     Whole(Bytes),
     Stream(ByteStream),
 }

@@ -34,7 +34,7 @@ pub struct PutBlob {
     pub content_type: String,
     /// The current time if absent.
     pub modified_unix_ms: Option<u64>,
-    /// The blob expires after this time; if absent, after the one that its fid was assigned for.
+    /// The blob expires after this time; if absent, after the time to live that its fid was assigned with.
     pub ttl_ms: Option<u64>,
     pub body: ByteStream,
     /// Size of the body, if it was announced.
@@ -99,8 +99,8 @@ impl Objects {
         appended
     }
 
-    /// When a blob expires that is written now; 0 for never. A volume of expiring blobs is dropped as a whole, so none
-    /// may expire after it.
+    /// The expiry time of a blob that is written now; 0 for never. A volume of expiring blobs is dropped as a whole, so
+    /// no blob may expire later than its volume.
     fn expiry_of(&self, volume: VolumeId, ttl_ms: Option<u64>, now_unix_ms: u64) -> Result<u64, BlobError> {
         let control = &self.inner.control;
         match control.volume(volume) {

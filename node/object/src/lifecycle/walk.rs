@@ -18,7 +18,7 @@ pub(crate) struct Clock {
     /// How long another datacenter's version must be overdue.
     pub grace_ms: u64,
     pub own: DatacenterId,
-    /// Everything stamped at or below it is in all datacenters.
+    /// All datacenters have every write stamped at or below this time.
     pub everywhere: Timestamp,
 }
 

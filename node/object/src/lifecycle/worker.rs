@@ -132,7 +132,7 @@ impl Worker<'_> {
         let rows = on_blocking_thread(move || queries::buckets(&view).map_err(index_error)).await?;
         let with_rules = rows.into_iter().filter_map(|row| {
             if is_importing(&row) {
-                return None; // the old store applies its rules, and the import would return what is removed here
+                return None; // the old store applies its rules, and the import would restore removed objects
             }
             let rules = row.settings.document(DocumentKind::Lifecycle).map(|text| (self.config.parse)(text));
             let rules = rules.unwrap_or_default();

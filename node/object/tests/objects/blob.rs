@@ -134,7 +134,7 @@ async fn incomplete_and_mismatched_bodies_store_nothing_and_release_memory() {
         put.body = stream::iter(pieces).boxed();
     });
     assert!(matches!(refused(broken).await, BlobError::Body(_)));
-    // Of unknown length: received up to the limit.
+    // A body of unknown length is received up to the limit.
     let endless = with(&|put| {
         put.length = None;
         put.body = stream::repeat_with(|| Ok(Bytes::from(vec![0; 1 << 20]))).boxed();

@@ -68,7 +68,8 @@ async fn a_failed_bucket_deletion_ends_all_its_write_freezes() {
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("kept").await;
     let id = stack.objects.head_bucket(&name).await.unwrap().id;
-    // It never becomes empty there, although none of its objects are in transit to this datacenter.
+    // The bucket never becomes empty in the other datacenter, although none of its objects are in transit to this
+    // datacenter.
     *stack.elsewhere.reports.lock() = vec![elsewhere(true), elsewhere(false)];
     let outcome = stack.objects.delete_bucket(&name).await;
     assert!(matches!(outcome, Err(ObjectError::Unavailable { .. })), "{outcome:?}");
@@ -136,7 +137,7 @@ async fn bucket_deletion_waits_for_the_logs_of_other_datacenters() {
         hash: EntryHash::START,
     };
     *stack.elsewhere.reports.lock() = vec![WriteFreezeReport { positions: vec![position], ..elsewhere(true) }];
-    // No entry of the other's log ever arrives here: the deletion is abandoned and lifts the write freeze.
+    // No entry of the other datacenter's log ever arrives here: the deletion is abandoned and lifts the write freeze.
     let outcome = stack.objects.delete_bucket(&name).await;
     assert!(matches!(outcome, Err(ObjectError::Unavailable { .. })), "{outcome:?}");
     stack.put(&name, "k", b"x").await.unwrap();

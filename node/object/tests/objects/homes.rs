@@ -93,11 +93,11 @@ async fn a_home_moves_only_if_all_datacenters_agree_and_have_all_writes() {
         let Err(ObjectError::Unavailable { reason, .. }) = refused else { panic!("{refused:?}") };
         assert!(reason.contains(said), "{reason}");
         assert_eq!(home_of(&stack, &name).await, None);
-        // If the other is unreachable, the write freeze is still lifted here.
+        // If the other datacenter is unreachable, the write freeze is still lifted here.
         stack.put(&name, "k", b"y").await.unwrap();
     }
     *stack.elsewhere.unreachable.lock() = false;
-    // Late, but within the limit.
+    // The other datacenter catches up late, but within the time limit.
     *stack.elsewhere.reports.lock() = vec![report(false)];
     *stack.elsewhere.later_reports.lock() = Some(vec![report(true)]);
     stack.objects.set_home(&name, Some(there())).await.unwrap();

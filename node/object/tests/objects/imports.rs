@@ -1,5 +1,5 @@
-//! Buckets that are being imported: what arrives, what clients change meanwhile, and reads of what is still in the old
-//! store.
+//! Buckets that are being imported: imported objects, concurrent changes by clients, and reads of objects that are
+//! still in the old store.
 
 use std::ops::Range;
 use std::sync::Arc;

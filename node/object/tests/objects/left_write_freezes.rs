@@ -56,7 +56,7 @@ async fn a_deletion_whose_coordinator_crashed_is_abandoned() {
     assert!(matches!(stack.put(&name, "k", b"x").await, Err(ObjectError::BucketFrozen(_))));
     let lifting = keep_lifting(&stack);
     put_once_lifted(&stack, &name).await.unwrap();
-    // Its commit was in progress when it failed, and arrives now.
+    // The coordinator's commit was in progress when the coordinator failed, and arrives now.
     let delete = Box::new(Operation::DeleteBucket { name: name.clone(), bucket: id });
     let operation = Operation::UnderWriteFreeze { bucket: id, attempt: own_attempt(), operation: delete };
     let late = stack.meta.propose(PartitionId::CATALOG, RequestId([8; 16]), operation, Timestamp::ZERO).await;

@@ -53,7 +53,7 @@ async fn writes_wait_for_a_copy_when_the_budget_is_used_up() {
     assert!(matches!(late, Err(ObjectError::NotAcknowledged { .. })), "{late:?}");
     assert_eq!(events(), [BudgetEvent::Refused]);
 
-    // None responds: the write is refused before anything is stored.
+    // No other datacenter responds: the write is refused before anything is stored.
     *stack.elsewhere.copies.lock() = copy(&stack, 60_000, false);
     let refused = delete(&stack, &bucket).await.unwrap_err();
     assert!(matches!(refused, ObjectError::Unavailable { .. }) && refused.to_string().contains("--when-unreachable"));

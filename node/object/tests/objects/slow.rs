@@ -81,7 +81,8 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
         send(&sender, begun);
         uploads.push((sender, upload));
     }
-    // Each has sent most of a chunk. The data without memory is on disk, and half of the memory is free for others.
+    // Each client has sent most of a chunk. The data without memory is on disk, and half of the memory is free for
+    // others.
     for number in 0..3 {
         let other = pattern(2 * CHUNK_SIZE_MAX, number);
         let put = tokio::time::timeout(DEADLINE, stack.put(&bucket, "other", &other)).await;
@@ -119,7 +120,7 @@ async fn stalled_readers_leave_memory_to_others() {
     let free = stack.objects.transfer_memory_free_bytes();
     stack.put(&bucket, "film", &film).await.unwrap();
     until("a write keeps its memory", || stack.objects.transfer_memory_free_bytes() == free).await;
-    // They begin quickly, so that some get large pieces, and then stop reading.
+    // The readers begin quickly, so that some get large pieces, and then stop reading.
     let mut readers = Vec::new();
     for _ in 0..50 {
         let mut body = stack.objects.get(get_request(&bucket, "film")).await.unwrap().body;

@@ -1,7 +1,7 @@
-//! Which members a group has committed, and the end of a replica whose node is none of them.
+//! Finds out which members a group has committed, and deletes the local replica when this node is no longer a member.
 //!
-//! Invariants: rows are deleted only after the leader has confirmed with a quorum that this node is no member, at a
-//! moment when the replica had stopped; what is needed to vote safely after a return stays.
+//! Invariants: rows are deleted only after the leader has confirmed with a quorum that this node is not a member, at a
+//! moment when the replica had stopped. The rows that the node needs to vote safely after it rejoins are kept.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::preferred_leader::HEARTBEATS_FRESH;
 use crate::record::{LEFT_ROW, PURGED_ROW, encode_left};
 
 impl RaftHost {
-    /// Whether this node has any rows of a group, which may not run.
+    /// Whether this node has any rows of a group, whether or not the group is running.
     ///
     /// # Errors
     /// `Store` when it can't be read.
@@ -35,7 +35,8 @@ impl RaftHost {
     }
 
     /// Stops this node's replica of a group and deletes it, if `has_left`; `members` are those that the group should
-    /// have. Returns false, and leaves the rows, if the leader does not confirm it once more: to be tried again.
+    /// have. Returns false, and leaves the rows, if the leader does not confirm it a second time; the caller should
+    /// then retry.
     ///
     /// # Errors
     /// `Running` while the group is being started, `Stopped`, `Store`.
@@ -63,8 +64,8 @@ impl RaftHost {
         Ok(true)
     }
 
-    /// Up to where a group is committed that does not have this node as a member. `None` if it has, or if no leader
-    /// responds.
+    /// The commit index of a group that does not have this node as a member. `None` if this node is a member, or if no
+    /// leader responds.
     async fn committed_without_this_node(&self, group: GroupId, members: &GroupMembers) -> Option<u64> {
         let known = self.committed_members(group, members).await?;
         (!known.members.has(self.config.local.node)).then_some(known.committed)
@@ -81,7 +82,7 @@ impl RaftHost {
         self.committed_members(group, members).await.is_some_and(|known| known.members.are(members))
     }
 
-    /// What the leader reports, which is looked for among `members`.
+    /// The committed members as the leader reports them. The leader is searched for among `members`.
     async fn committed_members(&self, group: GroupId, members: &GroupMembers) -> Option<CommittedMembers> {
         let own = self.config.local.node;
         if let Some(raft) = self.raft(group)
@@ -102,7 +103,7 @@ impl RaftHost {
         None
     }
 
-    /// Whether the replica has all that this node had of the group when it left.
+    /// Whether the replica's log has reached the position at which this node left the group.
     pub(crate) fn may_vote(&self, group: GroupId) -> bool {
         let groups = self.groups.lock();
         let Some(Some(running)) = groups.running.get(&group) else { return false };
@@ -111,7 +112,7 @@ impl RaftHost {
 }
 
 /// Replaces the state by an empty one, and deletes the log with it. Two rows stay: the vote, because this node must not
-/// vote again in an old term if it returns to the group, and how far the group was (see `may_vote`). Blocks.
+/// vote again in an old term if it returns to the group, and the group's commit index (see `may_vote`). Blocks.
 fn delete_replica(store: &Store, group: GroupId, committed: u64) -> Result<(), StoreError> {
     store.install(group)?.finish(|batch| {
         batch.delete_range(Column::Log, group, b"", LEFT_ROW);

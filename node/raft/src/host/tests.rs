@@ -69,7 +69,7 @@ fn local(node: u32) -> LocalNode {
 fn config(node: u32) -> HostConfig {
     HostConfig {
         heartbeat_ms: 100,
-        // A machine that stands still for a second deposes nobody.
+        // A machine that pauses for a second does not cause a leader change.
         election_ms_min: 1500,
         election_ms_max: 3000,
         log_entries_max: 100,
@@ -262,7 +262,7 @@ struct Cluster {
     directory: TempDir,
     addresses: Arc<Addresses>,
     nodes: BTreeMap<u32, Member>,
-    /// What the links to the nodes that are started from now on carry.
+    /// The bandwidth limit of the links to nodes that are started from now on.
     bytes_per_s_max: Option<NonZeroU64>,
     links: BTreeMap<u32, LinkProxy>,
 }
@@ -350,7 +350,7 @@ impl Cluster {
         futures::future::select_all(waits).await.0
     }
 
-    /// Proposes where the leader is until it is applied; only for commands that may be applied twice.
+    /// Proposes a command at the leader until it is applied. Only for commands that may be applied twice.
     async fn propose(&self, command: Bytes) -> u64 {
         loop {
             if let Ok(count) = propose(&self.group(self.leader().await), command.clone()).await {
@@ -418,7 +418,7 @@ fn purged(store: &Store) -> u64 {
     row.map_or(0, |row| decode_purged(&row).unwrap().index)
 }
 
-/// Waits until a log begins behind `index`.
+/// Waits until a log begins after `index`.
 async fn purged_above(store: &Store, index: u64) {
     let purged = async {
         while purged(store) <= index {
@@ -451,7 +451,7 @@ async fn a_follower_behind_the_log_gets_a_snapshot() {
     assert!(journal(&late.group.view()) == journal(&cluster.group(leader).view()));
     purged_above(late.host.store(), seen).await; // it has not read them from a log
 
-    // The snapshot is durable: it is there after a restart, and the log goes on from it.
+    // The snapshot is durable: it survives a restart, and the log continues from it.
     cluster.stop_node(lagging).await;
     cluster.start_node(lagging).await;
     cluster.propose(Bytes::from_static(b"last")).await;

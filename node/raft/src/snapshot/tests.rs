@@ -42,7 +42,7 @@ fn rows(store: &Store) -> WriteSet {
     found
 }
 
-/// The part of a copy that begins behind `after`.
+/// The part of a copy that begins after `after`.
 fn part(view: &GroupView, checkpoint: u64, after: &Bytes, size_target: usize) -> StatePart {
     let Rows { encoded, last } = read_rows(view, after, size_target).unwrap();
     let (crc32c, after) = (checksum(&encoded), after.clone());
@@ -82,8 +82,8 @@ fn a_copy_goes_on_where_it_ended_and_never_from_another_checkpoint() {
     let (view, copies) = (from.view(GROUP), Copies::default());
     let first = after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::new(), 9000)));
     assert!(!first.is_empty());
-    // The sender does not know how far it came: the reply to an empty part is the place, and rows from elsewhere are
-    // too.
+    // The sender does not know how much has arrived. The reply to an empty part names the position, and so does the
+    // reply to rows for a wrong position.
     let question = StatePart { checkpoint: 1, crc32c: checksum(&[]), ..StatePart::default() };
     assert_eq!(after(copies.take(&to, GROUP, &question)), first);
     assert_eq!(after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::from_static(&[9]), 9000))), first);

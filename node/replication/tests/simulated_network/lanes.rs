@@ -27,10 +27,11 @@ use crate::plan::{Act, Fault, KEYS, Operation, Plan, content};
 
 /// Virtual time advances in steps of this length.
 const TICK: Duration = Duration::from_millis(2);
-/// The real time that each step leaves the disks at least: their threads do not use virtual time, and must not look
-/// slow in it.
+/// The minimum real time that each step gives the disks. Their threads do not use virtual time, and must not look slow
+/// in it.
 const DISKS: Duration = Duration::from_micros(120);
-/// The same while a write waits for them, and after it has waited for `STALLED`: a busy machine is not a slow disk.
+/// The same minimum while a write waits for the disks, and after it has waited for `STALLED`: a busy machine is not a
+/// slow disk.
 const DISKS_WRITING: Duration = Duration::from_micros(500);
 const DISKS_STALLED: Duration = Duration::from_millis(5);
 const STALLED: Duration = Duration::from_millis(50);
@@ -238,7 +239,7 @@ impl Shared {
         tokio::join!(operate, self.watch(index, &datacenter, plan));
         self.settle(index, &datacenter, plan).await;
         self.settled.fetch_add(1, Ordering::Relaxed);
-        // Each shows the conflicts of all, so all must have recorded theirs.
+        // Each datacenter shows the conflicts of all datacenters, so all must have recorded theirs.
         until(|| self.settled.load(Ordering::Relaxed) == NAMES.len()).await;
         self.note_conflicts(index, &datacenter).await;
         self.noted.fetch_add(1, Ordering::Relaxed);

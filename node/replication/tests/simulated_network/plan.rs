@@ -1,7 +1,7 @@
 //! What a seed determines: which datacenter writes what and when, and which link fails how and when.
 //!
-//! Invariants: each fault occurs once per run, with its link and length drawn; two writes of one key are far enough
-//! apart that the duration of a sync can't change their order.
+//! Invariants: each fault occurs once per run, with its link and length chosen at random; two writes of one key are far
+//! enough apart that the duration of a sync can't change their order.
 
 use std::time::Duration;
 

@@ -45,7 +45,7 @@ pub(crate) enum NotAllowed {
     Unknown,
     #[error(transparent)]
     TooMany(#[from] TooMany),
-    /// It can't be known now whether the token is valid.
+    /// The validity of the token can't be determined now.
     #[error(transparent)]
     Unavailable(#[from] BlobError),
 }

@@ -31,7 +31,7 @@ impl FrequentCall {
         }
     }
 
-    /// Its name in the metrics.
+    /// The name of the operation in the metrics.
     pub(crate) fn operation(self) -> &'static str {
         match self {
             Self::Assign => "blob-assign",

@@ -31,7 +31,7 @@ const JPEG_QUALITY: u8 = 85;
 /// The size that a request specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// In pixels; 0 if it follows from the other one.
+    /// In pixels; 0 if it follows from the other dimension.
     width: u32,
     height: u32,
     mode: Mode,

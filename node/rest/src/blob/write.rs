@@ -98,7 +98,7 @@ fn modified(uri: &Uri) -> Result<Option<u64>, String> {
 /// The time to live that a request specifies, in milliseconds.
 ///
 /// # Errors
-/// Why it is not valid.
+/// Why the value is not valid.
 pub(crate) fn ttl(uri: &Uri) -> Result<Option<u64>, String> {
     argument(uri, "ttl").filter(|text| !text.is_empty()).map(|text| ttl_ms(&text)).transpose()
 }

@@ -110,7 +110,7 @@ async fn transfer_directory(
         let transfers = keys.into_iter().map(|key| async move {
             let name = key.as_str()[from.prefix.len()..].to_owned();
             let source = FileName { bucket: from.bucket.clone(), key };
-            // The directory's own object becomes that of the target directory.
+            // The directory's own object becomes the object of the target directory.
             let target = to.file(&name).map_err(|reason| invalid("path", reason))?;
             transfer_file(objects, &source, target, is_move).await
         });

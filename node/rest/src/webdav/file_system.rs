@@ -25,7 +25,7 @@ use super::properties::Properties;
 const PART_SIZE: u64 = 8 << 20;
 /// The smallest memory that is reserved for a file whose size is known.
 const PART_SIZE_MIN: u64 = 64 << 10;
-/// Files that WebDAV clients write belong to root, as far as a mount shows that.
+/// In a mount, files that WebDAV clients write appear as owned by root.
 const OWNER: Owner = Owner { uid: 0, gid: 0, umask: 0o022 };
 /// The namespace of the properties that the protocol defines.
 const PROTOCOL: &str = "DAV:";
@@ -39,7 +39,7 @@ pub(super) struct DavFiles {
     kept: Option<(DavPath, FileKind)>,
 }
 
-/// Where a path leads.
+/// The target of a path.
 enum Place {
     /// The list of buckets.
     Root,
@@ -70,8 +70,9 @@ impl DavFiles {
         Self { client, buffer, cache, kept: None }
     }
 
-    /// Prepares a MOVE or a COPY. The library deletes the destination first. But a file is replaced in one step, and a
-    /// directory whose MOVE was interrupted has the only copies of the files that were moved.
+    /// Prepares a MOVE or a COPY. The library deletes the destination first, which must be prevented in two cases. A
+    /// file is replaced in one step. A directory whose MOVE was interrupted holds the only copies of the files that
+    /// were moved.
     ///
     /// # Errors
     /// `IsRemote` for another bucket: the client copies the files itself.
@@ -117,7 +118,7 @@ impl DavFiles {
         Properties(tree.reserved("properties"))
     }
 
-    /// Whether the user may write a file. Beginning an upload is how S3 tells that without a change.
+    /// Whether the user may write a file. In S3, beginning an upload checks this without changing the file.
     pub async fn may_write(&self, path: &DavPath) -> bool {
         let Ok((tree, path)) = self.file(path) else { return false };
         let Ok(key) = tree.key(&path) else { return false };
@@ -241,9 +242,9 @@ struct OpenFile {
     content: Arc<FileContent>,
     tree: FileTree,
     path: String,
-    /// The place of the next read or write, in bytes.
+    /// The offset of the next read or write, in bytes.
     at: u64,
-    /// It was opened for writing, and `flush` was not called since the last write.
+    /// The file was opened for writing, and `flush` was not called since the last write.
     is_unfinished: bool,
 }
 
@@ -254,7 +255,7 @@ impl fmt::Debug for OpenFile {
 }
 
 impl Drop for OpenFile {
-    /// The client has gone away before the end of its body: nothing of it stays.
+    /// If the client disconnected before the end of its body, nothing of the body is kept.
     fn drop(&mut self) {
         if self.is_unfinished {
             let content = Arc::clone(&self.content);
@@ -436,7 +437,7 @@ impl DavFileSystem for DavFiles {
     ) -> FsFuture<'a, Vec<(StatusCode, DavProp)>> {
         async move {
             let (tree, path) = self.file(path)?;
-            // All or nothing (RFC 4918 §9.2): those of the protocol itself can't be changed here.
+            // All or nothing (RFC 4918 §9.2): the protocol's own properties can't be changed here.
             let is_protected = |property: &DavProp| property.namespace.as_deref() == Some(PROTOCOL);
             if patch.iter().any(|(_, property)| is_protected(property)) {
                 let status = |property: &DavProp| match is_protected(property) {

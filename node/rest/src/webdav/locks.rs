@@ -1,9 +1,10 @@
 //! WebDAV locks, in the memory of this node.
 //!
-//! The library checks them but never ends them, so that the file of a client that has failed would stay locked. Here
-//! each lock ends by itself, and only those who may write a file can lock it.
+//! The library checks locks but never expires them, so the file of a failed client would stay locked. Here each lock
+//! expires, and only users who may write a file can lock it.
 //!
-//! Invariants: a lock ends at the latest `TIME_MAX` after it was taken or refreshed; there are at most `LOCKS_MAX`.
+//! Invariants: a lock expires at most `TIME_MAX` after it was acquired or refreshed; there are at most `LOCKS_MAX`
+//! locks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,7 +28,7 @@ const LOCKS_MAX: usize = 10_000;
 #[derive(Clone)]
 pub(super) struct SharedLocks {
     locks: Box<MemLs>,
-    /// When each token ends, with the path that it locks.
+    /// When each token expires, with the path that it locks.
     ends: Arc<Mutex<BTreeMap<String, (Instant, DavPath)>>>,
 }
 
@@ -43,7 +44,7 @@ impl SharedLocks {
         Self { locks: MemLs::new(), ends: Arc::default() }
     }
 
-    /// Ends the locks whose time is over, and returns the others.
+    /// Removes the expired locks, and returns the others.
     fn valid(&self) -> &MemLs {
         let mut ends = self.ends.lock();
         let now = Instant::now();

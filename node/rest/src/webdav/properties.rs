@@ -1,7 +1,7 @@
 //! Properties that WebDAV clients set and that mean nothing here ("dead properties", RFC 4918 §4.1).
 //!
-//! They may be larger than the metadata of an object, so those of a file are in an object of their own, below the
-//! reserved prefix and with the name of the file. They follow copies and renames.
+//! Properties may be larger than the metadata of an object, so the properties of a file are stored in a separate
+//! object. That object is below the reserved prefix and has the name of the file. Properties follow copies and renames.
 
 use dav_server::fs::DavProp;
 use meridian_files::{FileAttributes, FileError, FileKind, FileTree};
@@ -28,7 +28,8 @@ impl Property {
 #[derive(Clone)]
 pub(super) struct Properties(pub FileTree);
 
-/// The document of a file. The ending keeps it apart from the directory with those of the files below it.
+/// The document of a file. Its suffix distinguishes it from the directory that holds the documents of the files below
+/// it.
 fn document(path: &str) -> String {
     format!("{path}.properties")
 }
@@ -80,13 +81,13 @@ impl Properties {
         self.remove(to).await?;
         ignoring_missing(self.0.rename(&document(from), &document(to), false).await)?;
         match self.0.rename(from, to, false).await {
-            // Files that S3 clients have deleted left properties there.
+            // The destination still has properties of files that S3 clients have deleted.
             Err(FileError::NotEmpty | FileError::Exists) => Ok(()),
             renamed => ignoring_missing(renamed),
         }
     }
 
-    /// Only of the file or directory itself.
+    /// Copies only the properties of the file or directory itself.
     pub async fn copy(&self, from: &str, to: &str) -> Result<(), FileError> {
         ignoring_missing(self.0.copy(&document(from), &document(to)).await)
     }

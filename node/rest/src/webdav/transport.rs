@@ -18,7 +18,7 @@ use meridian_types::Timestamp;
 
 use crate::console::{S3Body, S3Handler};
 
-/// Bytes that are on their way in each direction.
+/// The bytes that can be in flight in each direction.
 const CONNECTION_BYTES: usize = 256 << 10;
 
 pub(super) struct InMemory {
@@ -59,7 +59,7 @@ impl InMemory {
             async move { Ok::<_, Infallible>(responding.await.unwrap_or_else(starting)) }
         });
         tokio::spawn(async move {
-            // An error is one of the client's side, too.
+            // The client side of the connection sees the same error.
             let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service).await;
         });
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(near)).await?;

@@ -23,8 +23,8 @@ pub(crate) enum Access {
 }
 
 impl Access {
-    /// Authorises a request. Its document is read first, because policies can depend on its content; the memory for it
-    /// is reserved as long as the permit is held.
+    /// Authorises a request. Its document is read first, because policies can depend on its content; the document's
+    /// memory is reserved as long as the permit is held.
     ///
     /// # Errors
     /// Those of `Guard::check`, and of a document that can't be read.

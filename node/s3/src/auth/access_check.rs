@@ -1,9 +1,9 @@
-//! Says whether a user may do something, and which statements of which policies apply: for administrators who look for
-//! the reason of a refusal.
+//! Reports whether a user may perform an action, and which statements of which policies apply. Administrators use this
+//! to find the reason for a refusal.
 //!
 //! The guard decides, as for a request over TLS without headers that conditions could test. Its reasons are not
-//! recorded on the way, because that would cost every request: afterwards all policies are searched for statements that
-//! apply.
+//! recorded during the decision, because that would slow down every request. Instead, all policies are searched
+//! afterwards for statements that apply.
 
 use http::{HeaderMap, Uri};
 use meridian_http_listener::TlsVersion;
@@ -21,7 +21,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::principal::Principal;
 use crate::protocol::target::Target;
 
-/// What is asked. Field names are part of the API.
+/// The access to check. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessQuestion {
@@ -35,7 +35,7 @@ pub struct AccessQuestion {
     pub key: Option<String>,
 }
 
-/// Whether it is allowed, and why. Field names are part of the API.
+/// Whether the access is allowed, and why. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessExplanation {
     pub allowed: bool,
@@ -50,13 +50,13 @@ pub struct AccessExplanation {
 pub struct AccessStatement {
     /// Such as `policy readers of group staff`, or `bucket policy`.
     pub policy: String,
-    /// Its `Sid`, or its place in the document.
+    /// Its `Sid`, or its position in the document.
     pub statement: String,
     /// `allow` or `deny`.
     pub effect: String,
 }
 
-/// Answers such questions.
+/// Evaluates an `AccessQuestion`.
 #[derive(Clone)]
 pub struct AccessCheck {
     objects: Objects,
@@ -123,7 +123,7 @@ impl AccessCheck {
     }
 }
 
-/// The operation that needs this permission. Several do: the one with the name of the action is preferred.
+/// The operation that needs this permission. If several do, the one with the name of the action is preferred.
 fn operation_of(action: &str, has_key: bool) -> Result<Operation, ObjectError> {
     let needs = |operation: &&Operation| {
         rule_of(**operation, false).is_some_and(|rule| rule.action.eq_ignore_ascii_case(action))

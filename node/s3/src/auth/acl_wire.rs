@@ -1,4 +1,5 @@
-//! Access control lists between the wire and `meridian-policy`: canned names, `x-amz-grant-*` headers, XML.
+//! Converts access control lists between the wire format and `meridian-policy`: canned names, `x-amz-grant-*` headers,
+//! XML.
 //!
 //! Invariants: a grant names an existing account or one of S3's groups; an e-mail address is replaced by the account's
 //! id.
@@ -28,7 +29,7 @@ const HEADER_PERMISSIONS: [Permission; 5] =
     [Permission::FullControl, Permission::Read, Permission::ReadAcp, Permission::Write, Permission::WriteAcp];
 
 impl<'a> AclRequest<'a> {
-    /// From the headers of a write.
+    /// Reads the access settings from the headers of a write.
     pub fn of_headers(headers: &'a http::HeaderMap) -> Self {
         let mut requested = Self::default();
         let [full_control, read, read_acp, write, write_acp] = &mut requested.headers;
@@ -180,10 +181,10 @@ pub(crate) fn grants(objects: &Objects, acl: &Acl) -> Vec<dto::Grant> {
 }
 
 /// The access control list of the objects of a bucket's access log: the owner's grant and those in the configuration.
-/// `None` if it has none.
+/// `None` if the configuration has no grants.
 ///
 /// # Errors
-/// `MalformedXML` for a permission that S3 does not have there, and those of a grantee.
+/// `MalformedXML` for a permission that S3 does not allow in this list, and the errors for an invalid grantee.
 pub(crate) fn log_acl(objects: &Objects, enabled: &dto::LoggingEnabled, owner: &str) -> S3Result<Option<Acl>> {
     let Some(given) = enabled.target_grants.as_ref().filter(|given| !given.is_empty()) else { return Ok(None) };
     let mut grants = Acl::private(owner).grants;

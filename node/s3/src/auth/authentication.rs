@@ -36,7 +36,7 @@ pub(crate) struct Authentication {
     clock: Clock,
 }
 
-/// A signature, by its place in the request.
+/// A signature, by its location in the request.
 enum Signature<'r> {
     Header(Claim<'r>),
     Url(PresignedUrl),

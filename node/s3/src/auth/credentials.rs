@@ -17,7 +17,7 @@ pub trait CredentialsProvider: Send + Sync + 'static {
     /// `None` for a key that does not exist or may not be used.
     ///
     /// # Errors
-    /// Only when it can't be known.
+    /// Only when the look-up itself fails.
     async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError>;
 
     /// The secret key of a session's access key, whose token has not been checked yet; `None` for any other key.

@@ -1,4 +1,4 @@
-//! Permissions that a request needs in addition to its own action: to set tags, lists or locks with a write.
+//! Permissions that a request needs in addition to its own action: to set tags, ACLs or locks with a write.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
 
@@ -13,7 +13,7 @@ use crate::protocol::operation::Operation;
 pub(crate) const BUCKET_CREATION: &str = "CreateBucketConfiguration";
 
 /// Further actions that a write needs because of its headers. They are required of the users of an account, whose
-/// policies name actions one by one, but not of accounts or of those whom a bucket's policy or list allows to write.
+/// policies name actions one by one, but not of accounts or of callers that a bucket's policy or ACL allows to write.
 pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec<Rule> {
     if !matches!(
         operation,
@@ -39,8 +39,8 @@ pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec
     .collect()
 }
 
-/// The actions that a bucket's creation needs: more for a list that is not private, for ownership, for locks and for
-/// tags.
+/// The actions that a bucket's creation needs: additional ones for an ACL that is not private, for ownership, for locks
+/// and for tags.
 ///
 /// Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_CreateBucket.html>
 pub(crate) fn actions_of_creation(headers: &HeaderMap, document: Option<&[u8]>) -> Vec<&'static str> {

@@ -55,7 +55,7 @@ impl Gateway {
     }
 
     /// Parses the name of the bucket that the request is authorised for. Checks that the bucket exists and, if the
-    /// client names an expected owner, that it belongs to it.
+    /// client names an expected owner, that the bucket belongs to that owner.
     pub async fn bucket(
         &self,
         extensions: &Extensions,

@@ -124,7 +124,7 @@ impl Guard {
     /// `InvalidArgument` for an invalid token, `ServiceUnavailable` if the writes do not arrive within the limit.
     pub async fn await_session(&self, headers: &HeaderMap, context: &RequestContext) -> S3Result<()> {
         let Some(token) = headers.get(AFTER_HEADER) else { return Ok(()) };
-        // Text that is not valid is no token either.
+        // A header value that is not valid text is treated as an invalid token.
         let awaited = self.objects.await_seen(token.to_str().unwrap_or_default()).await;
         awaited.map_err(|failure| {
             if let ObjectError::SessionBehind { origin: Some(origin), .. } = &failure {
@@ -134,7 +134,7 @@ impl Guard {
         })
     }
 
-    /// Authorises a request or returns the reason for the refusal. Rows read on the way are kept in `context`.
+    /// Authorises a request or returns the reason for the refusal. Rows read for the decision are kept in `context`.
     ///
     /// # Errors
     /// `AccessDenied`, `NoSuchBucket`, `InvalidBucketName`.
@@ -200,7 +200,7 @@ impl Guard {
         let row = row.map_err(|failure| object_error(failure, Some(context)))?;
         let access = self.bucket_access(&row)?;
         if access.policy.is_some() {
-            return Ok(()); // it may have conditions on the keys or tags in the document
+            return Ok(()); // a policy may have conditions on the keys or tags in the document
         }
         if request.operation != Operation::DeleteObjects {
             return self.check(request, path, context).await.map(|_| ());
@@ -457,7 +457,8 @@ impl Guard {
         access: &BucketAccess,
         keys: &Context,
     ) -> S3Result<HashSet<usize>> {
-        let Some(body) = request.body.filter(|body| !body.is_empty()) else { return Ok(HashSet::new()) }; // s3s misses it
+        // s3s refuses a request without a document.
+        let Some(body) = request.body.filter(|body| !body.is_empty()) else { return Ok(HashSet::new()) };
         let delete: dto::Delete = from_text(std::str::from_utf8(body).map_err(|_| malformed_xml())?)?;
         if delete.objects.len() > DELETES_IN_REQUEST_MAX {
             return Err(malformed_xml());
@@ -629,8 +630,8 @@ fn with_version(keys: &Context, version: Option<&str>) -> Context {
     keys
 }
 
-/// Whether the caller may make a listing that shows the key: one of its folder, or of the key itself. The `prefix`
-/// parameter of this request has no influence on that.
+/// Whether the caller may make a listing that shows the key: a listing of the key's folder, or of the key itself. The
+/// `prefix` parameter of this request has no influence on that.
 fn may_list_key(caller: Caller<'_>, row: &BucketRow, key: &str, keys: &Context, access: &BucketAccess) -> bool {
     let folder = &key[..key.rfind('/').map_or(0, |slash| slash + 1)];
     [folder, key].into_iter().any(|prefix| {

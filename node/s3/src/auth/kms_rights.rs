@@ -1,5 +1,5 @@
-//! Permissions for the keys of SSE-KMS objects: a caller needs `kms:GenerateDataKey` to write one, `kms:Decrypt` to
-//! read one and to continue an upload of one, in addition to the permission for the object.
+//! Permissions for the keys of SSE-KMS objects: a caller needs `kms:GenerateDataKey` to write such an object, and
+//! `kms:Decrypt` to read it or to continue its upload. Both are needed in addition to the permission for the object.
 //!
 //! Keys have no policies of their own, so the caller's policies decide, on `arn:aws:kms:REGION:ACCOUNT:key/NAME`, where
 //! the account is the bucket's. Invariants: a key has one ARN here, whichever name a client uses.

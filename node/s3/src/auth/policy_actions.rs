@@ -112,7 +112,7 @@ const OF_BUCKETS: [&str; 59] = [
     "UpdateBucketMetadataInventoryTableConfiguration",
 ];
 
-/// Condition keys of S3, lower case, beside those named after headers (`s3:x-amz-…`) and tags.
+/// Condition keys of S3, lower case, in addition to those named after headers (`s3:x-amz-…`) and tags.
 ///
 /// Source: <https://docs.aws.amazon.com/service-authorization/latest/reference/list_amazons3.html#amazons3-policy-keys>
 const CONDITION_KEYS: [&str; 28] = [

@@ -125,7 +125,7 @@ impl<'a> PolicyRequest<'a> {
             context.add("aws:username", identity.name.clone());
         }
         for (key, value) in &identity.tags {
-            // A session stores it among its tags; tags of clients can't have this prefix.
+            // A session stores the issue time among its tags; tags of clients can't have this prefix.
             let name = if key == TOKEN_ISSUE_TIME { key.clone() } else { format!("aws:PrincipalTag/{key}") };
             context.add(&name, value.clone());
         }

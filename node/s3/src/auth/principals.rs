@@ -1,7 +1,7 @@
 //! All principals that a policy can name. Policies are stored with the unique ids of principals and shown with their
 //! names.
 //!
-//! It is used when a policy is put or shown, and not for decisions.
+//! This module is used when a policy is put or shown, and not for decisions.
 
 use meridian_object::{Identity, ObjectError, Objects};
 use meridian_policy::{KnownPrincipal, UserCaller};

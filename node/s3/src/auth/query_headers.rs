@@ -22,7 +22,8 @@ const SIGNING: [&str; 7] = [
     "x-amz-signature",
     "x-amz-signedheaders",
 ];
-/// The URL is signed before there is a body, and some libraries sign the checksum of an empty one. S3 ignores them.
+/// The URL is signed before there is a body, and some libraries sign the checksum of an empty one. S3 ignores these
+/// parameters.
 const CHECKSUMS: &str = "x-amz-checksum-";
 /// Headers without S3's prefix that change the effect of a request. `Expires` is not among them: in a URL it has
 /// another meaning.
@@ -40,8 +41,8 @@ const OTHERS: [&str; 11] = [
     "range",
 ];
 
-/// Adds the headers in its query to a presigned request. `is_signed` returns whether the signature covers a header of
-/// the request.
+/// Adds the headers in the query of a presigned URL to the request. `is_signed` returns whether the signature covers a
+/// header of the request.
 ///
 /// # Errors
 /// `InvalidArgument` for a value that no header can have.

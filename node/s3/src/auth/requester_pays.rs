@@ -14,7 +14,7 @@ use crate::protocol::document_xml::from_text;
 const PAYER: &str = "x-amz-request-payer";
 pub(crate) const REQUESTER: &str = "requester";
 
-/// Whether others than the bucket's owner pay for their requests.
+/// Whether callers other than the bucket's owner pay for their requests.
 ///
 /// # Errors
 /// `MalformedXML` for a stored document that can't be read.

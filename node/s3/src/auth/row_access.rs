@@ -1,4 +1,4 @@
-//! Access settings in the rows of buckets and objects: lists, ownership and the block of public access.
+//! Access settings in the rows of buckets and objects: ACLs, ownership and the public access block.
 //!
 //! Invariants: a configuration that can't be read is an error and allows nothing.
 
@@ -10,7 +10,7 @@ use crate::protocol::document_xml::from_text;
 use crate::protocol::errors::error;
 
 /// # Errors
-/// `InternalError` for a stored list that can't be read.
+/// `InternalError` for a stored ACL that can't be read.
 pub(crate) fn bucket_acl(row: &BucketRow) -> S3Result<Acl> {
     match row.settings.document(Setting::Acl) {
         None => Ok(Acl::private(&row.owner)),
@@ -34,10 +34,10 @@ pub(crate) fn ownership(row: &BucketRow) -> S3Result<Ownership> {
     Ok(Ownership::from_name(text).unwrap_or_default())
 }
 
-/// Owner and list of an object. Where ownership is enforced, the bucket's owner owns all objects.
+/// The owner and the ACL of an object. Where ownership is enforced, the bucket's owner owns all objects.
 ///
 /// # Errors
-/// `InternalError` for a stored list that can't be read.
+/// `InternalError` for a stored ACL that can't be read.
 pub(crate) fn object_acl(row: &BucketRow, attributes: &Attributes) -> S3Result<(String, Acl)> {
     if ownership(row)?.is_enforced() {
         return Ok((row.owner.clone(), Acl::private(&row.owner)));

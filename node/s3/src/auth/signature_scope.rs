@@ -16,13 +16,13 @@ use crate::protocol::wire_values::url_decode;
 
 const SERVICE: &str = "s3";
 const TERMINAL: &str = "aws4_request";
-/// Of a presigned URL.
+/// The signature parameters of a presigned URL.
 const PARAMETERS: [&str; 5] =
     ["X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-Date", "X-Amz-SignedHeaders", "X-Amz-Expires"];
 
 /// # Errors
-/// `AuthorizationHeaderMalformed`, `AuthorizationQueryParametersError`, `InvalidArgument` for what is no hash of a
-/// body.
+/// `AuthorizationHeaderMalformed`, `AuthorizationQueryParametersError`, `InvalidArgument` for a value that is not a
+/// payload hash.
 pub(crate) fn check_scope(parts: &Parts) -> S3Result<()> {
     if let Some(authorization) = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()) {
         if !authorization.starts_with(ALGORITHM) {
@@ -70,7 +70,7 @@ fn wrong_header(authorization: &str, date: Option<&str>) -> Option<String> {
     wrong_scope(credential, date)
 }
 
-/// Of `KEY/DAY/REGION/SERVICE/aws4_request`, whose form was checked before.
+/// Describes the error in the scope of `KEY/DAY/REGION/SERVICE/aws4_request`, if any. Its form was checked before.
 fn wrong_scope(credential: &str, date: Option<&str>) -> Option<String> {
     let mut fields = credential.split('/').skip(1);
     let (day, _, service, terminal) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);
@@ -85,7 +85,7 @@ fn wrong_scope(credential: &str, date: Option<&str>) -> Option<String> {
 }
 
 fn check_payload(parts: &Parts) -> S3Result<()> {
-    let Some(value) = parts.headers.get(PAYLOAD_HEADER) else { return Ok(()) }; // which s3s misses
+    let Some(value) = parts.headers.get(PAYLOAD_HEADER) else { return Ok(()) };
     let text = value.to_str().unwrap_or_default();
     if text == "UNSIGNED-PAYLOAD" || text.starts_with("STREAMING-") || PayloadHash::from_hex(text).is_some() {
         return Ok(());

@@ -1,6 +1,6 @@
 //! Condition keys of an upload, from the headers of the request that began it.
 //!
-//! The requests for its parts and its end do not have these headers. A policy that requires every object to be
+//! The requests for its parts and its completion do not have these headers. A policy that requires every object to be
 //! encrypted, or to belong to the bucket's owner, would prevent all uploads in parts if it were evaluated with the
 //! headers of these requests alone.
 
@@ -19,13 +19,13 @@ const CANNED: [&str; 7] = [
     "bucket-owner-full-control",
 ];
 
-/// Whether a request continues an upload that another one began.
+/// Whether a request continues an upload that another request began.
 pub(crate) fn continues_upload(operation: Operation) -> bool {
     matches!(operation, Operation::UploadPart | Operation::UploadPartCopy | Operation::CompleteMultipartUpload)
 }
 
-/// Adds the condition keys of the request that began the upload. Lists are stored as grants, so all names that give the
-/// same grants are added.
+/// Adds the condition keys of the request that began the upload. ACLs are stored as grants, so all canned ACL names
+/// that give the same grants are added.
 pub(crate) fn add_keys_of_upload(attributes: &Attributes, bucket_owner: &str, keys: &mut Context) {
     match attributes.encryption.as_ref().map(|encryption| &encryption.method) {
         Some(EncryptionMethod::Managed { .. }) => keys.add("s3:x-amz-server-side-encryption", "AES256"),

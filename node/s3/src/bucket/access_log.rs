@@ -1,12 +1,12 @@
 //! Server access logs: a line for each request of a bucket with logging, written as objects into the configured target
 //! bucket.
 //!
-//! Lines wait in memory, by their source bucket, and are written every `interval`, earlier when there are many, and
-//! when the port closes. The target bucket is looked up when they are written. `access_log_lines` formats them.
+//! Lines wait in memory, by their source bucket, and are written every `interval`, earlier when there are many lines,
+//! and when the port closes. The target bucket is looked up when they are written. `access_log_lines` formats them.
 //!
 //! Invariants: no request waits for its line; lines take at most `LINES_SIZE_MAX` bytes of memory, further ones are
 //! dropped and counted in the log; a process that is killed loses the lines that are not yet written (S3 delivers on a
-//! best-effort basis, too); writing log objects is no request, and so has no line.
+//! best-effort basis, too); writing a log object is not a request, and so has no line.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/ServerLogs.html>
 
@@ -30,7 +30,7 @@ use crate::protocol::wire_values::{bucket_name, object_key};
 
 /// Bytes of all waiting lines.
 const LINES_SIZE_MAX: usize = 32 << 20;
-/// From this number of lines on, a bucket's lines are written without waiting for the interval.
+/// Once a bucket's lines have this many bytes, they are written without waiting for the interval.
 const OBJECT_SIZE_MAX: usize = 4 << 20;
 /// Time for writing the last lines when the port closes.
 const LAST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ impl BucketLogs {
         };
         let was_much = lines.len() >= OBJECT_SIZE_MAX;
         lines.push_str(line);
-        // Once: lines that could not be written wait for the next interval.
+        // Notify only once: lines that could not be written wait for the next interval.
         if !was_much && lines.len() >= OBJECT_SIZE_MAX {
             self.is_much.notify_one();
         }
@@ -148,7 +148,7 @@ impl BucketLogs {
         let region = region_of(objects, &row);
         let key = key_of_log(&enabled, &row, &region, objects.now_unix_ms(), &self.ids.next());
         let Ok(key) = object_key(&key) else { return Ok(()) }; // the prefix was checked when it was set
-        // The bucket's settings may have changed: it may accept no lists any more, or no public ones.
+        // The bucket's settings may have changed: it may accept no ACLs any more, or no public ones.
         let acl = log_acl(objects, &enabled, &target.owner).ok().flatten();
         let acl = acl.filter(|acl| check_acl(&target, acl).is_ok());
         let attributes = Attributes {

@@ -69,7 +69,7 @@ impl Gateway {
             return Err(error_with_status("AccessControlListNotSupported", StatusCode::BAD_REQUEST, text));
         }
         object_key(&key_of_log(&enabled, row, "region", 0, "0123456789abcdef"))?;
-        // A grantee by e-mail is shown with the id of the account.
+        // A grantee named by e-mail address is shown with the id of the account.
         if let Some(acl) = log_acl(&self.objects, &enabled, &target.owner)? {
             let grants_of_others = grants(&self.objects, &acl).into_iter().skip(1); // the owner's comes first
             let grants_of_others = grants_of_others.map(|grant| dto::TargetGrant {

@@ -138,14 +138,14 @@ impl Gateway {
         let access_point_alias = Some(false);
         let output = dto::HeadBucketOutput { bucket_region, access_point_alias, ..Default::default() };
         let mut response = S3Response::new(output);
-        // It reads all partitions, and is for the owner alone.
+        // Computing the usage reads all partitions, and only the owner may request it.
         if request.headers.contains_key(USAGE_HEADER) && principal_of(&request.extensions).is_ok() {
             self.add_usage(&row, &request.extensions, &mut response.headers).await?;
         }
         Ok(response)
     }
 
-    /// What a bucket stores and may store, for `df` of a mount.
+    /// Adds a bucket's usage and quota, for `df` of a mount.
     async fn add_usage(&self, row: &BucketRow, extensions: &Extensions, headers: &mut HeaderMap) -> S3Result<()> {
         let usage = self.objects.usage().await.map_err(failed(extensions))?;
         let used = usage.buckets.get(&row.id).map_or(0, |stored| stored.versions.bytes + stored.parts.bytes);
@@ -204,8 +204,8 @@ fn requested_home(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Dat
     objects.home_named(name).map_err(|failure| object_error(failure, None))
 }
 
-/// The bucket exists in every region, so the name is only returned later. Valid are the cluster's datacenters, AWS's
-/// regions, and the region that the client has signed this request for.
+/// The bucket exists in every region, so the name is only returned later. The valid names are the cluster's
+/// datacenters, AWS's regions, and the region that the client has signed this request for.
 ///
 /// # Errors
 /// `InvalidLocationConstraint` for any other.
@@ -246,7 +246,7 @@ fn is_region_of_aws(name: &str) -> bool {
 
 struct BucketPage {
     rows: Vec<BucketRow>,
-    /// The last name of a page that is not the last.
+    /// The last bucket name of a truncated page.
     next: Option<String>,
 }
 

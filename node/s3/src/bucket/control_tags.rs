@@ -1,5 +1,5 @@
-//! Tags of buckets by the API of S3 Control: `/v20180820/tags/ARN`. Terraform reads and writes the tags of a bucket
-//! there, and not by S3's own API.
+//! Bucket tags through the S3 Control API: `/v20180820/tags/ARN`. Terraform reads and writes the tags of a bucket
+//! there, and not through S3's own API.
 //!
 //! Clients put the account before the endpoint's host, like a bucket; these requests are recognised by the header that
 //! names the account. Nothing else of S3 Control is offered.
@@ -38,7 +38,7 @@ const PATH: &str = "/v20180820/tags/";
 pub(crate) const ACCOUNT_HEADER: &str = "x-amz-account-id";
 const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 
-/// Responds to these requests.
+/// Responds to S3 Control requests for tags.
 pub(crate) struct ControlTags {
     pub gateway: Gateway,
     pub guard: Guard,
@@ -48,7 +48,7 @@ pub(crate) struct ControlTags {
     pub verifier: Verifier,
 }
 
-/// The bucket whose tags a request is about, if it is one of these.
+/// The bucket whose tags a request is about, if it is an S3 Control request for tags.
 pub(crate) fn tagged_bucket(parts: &Parts) -> Option<String> {
     let arn = parts.uri.path().strip_prefix(PATH).filter(|_| parts.headers.contains_key(ACCOUNT_HEADER))?;
     let arn = url_decode(arn)?;
@@ -100,7 +100,7 @@ impl ControlTags {
         Ok(response)
     }
 
-    /// The bucket, once its sender is known and may do this.
+    /// Returns the bucket after the request's sender is authenticated and authorised.
     async fn admitted(
         &self,
         parts: &Parts,

@@ -99,7 +99,7 @@ impl Gateway {
         Err(no_such_configuration())
     }
 
-    /// The same for requests without an expected owner.
+    /// Like the operations above, for a request without an expected owner.
     pub(crate) async fn on_list_bucket_intelligent_tiering_configurations(
         &self,
         request: S3Request<dto::ListBucketIntelligentTieringConfigurationsInput>,

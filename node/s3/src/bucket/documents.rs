@@ -22,7 +22,7 @@ use crate::protocol::xml::Document;
 
 /// Most rules of a CORS configuration (S3).
 const CORS_RULES_MAX: usize = 100;
-/// Longest id of one, in characters (S3).
+/// Longest id of a CORS rule, in characters (S3).
 const CORS_ID_LENGTH_MAX: usize = 255;
 /// Longest tag name and value, in characters (S3).
 const TAG_NAME_LENGTH_MAX: usize = 128;

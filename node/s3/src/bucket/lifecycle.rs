@@ -1,7 +1,7 @@
 //! Lifecycle configurations: checked like in S3, with an id for each rule that has none.
 //!
 //! The minimum size of objects for a transition is not part of S3's document but a header. It is stored as a comment
-//! before the document, unless it has S3's default value. Clients wait until a response has it.
+//! before the document, unless it has S3's default value. Clients wait until a response contains the value.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLifecycleConfiguration.html>
 

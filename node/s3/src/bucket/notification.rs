@@ -1,6 +1,6 @@
 //! S3's notification configuration over the event rules of a bucket.
 //!
-//! A webhook stands in the place of a queue: `arn:meridian:sqs::NAME:webhook`. S3's test message is not sent.
+//! A webhook is configured in place of a queue: `arn:meridian:sqs::NAME:webhook`. S3's test message is not sent.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketNotificationConfiguration.html>
 
@@ -13,7 +13,7 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 use crate::auth::gateway::{Gateway, failed};
 use crate::protocol::errors::{error, malformed_xml, not_implemented};
 
-/// What stands before and after the name of a webhook.
+/// The parts of the ARN before and after the name of a webhook.
 const ARN_START: &str = "arn:meridian:sqs::";
 const ARN_END: &str = ":webhook";
 
@@ -44,7 +44,7 @@ impl Gateway {
 }
 
 /// # Errors
-/// `NotImplemented` for EventBridge; `InvalidArgument` for destinations that are no webhooks.
+/// `NotImplemented` for EventBridge; `InvalidArgument` for destinations that are not webhooks.
 fn rules_of(configuration: dto::NotificationConfiguration) -> S3Result<Vec<EventRule>> {
     if configuration.event_bridge_configuration.is_some() {
         return Err(not_implemented("Amazon EventBridge"));
@@ -85,7 +85,7 @@ fn rule_of(queue: dto::QueueConfiguration) -> S3Result<EventRule> {
 }
 
 /// Generates an id for a rule without one. It is the same when the same configuration is sent again, so that the
-/// webhook continues where it was.
+/// webhook continues from the same position.
 fn made_id(rule: &EventRule) -> String {
     let mut hasher = DefaultHasher::new();
     (&rule.webhook, &rule.events, &rule.prefix, &rule.suffix).hash(&mut hasher);

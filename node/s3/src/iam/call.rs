@@ -23,7 +23,7 @@ pub(super) struct Call<'a> {
     pub context: Context,
 }
 
-/// What IAM calls a kind.
+/// IAM's names for a kind of member.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Words {
     /// As in `UserName`.
@@ -43,7 +43,7 @@ pub(super) fn words(kind: MemberKind) -> Words {
     Words { element, word, name_length_max }
 }
 
-/// The name of a row in IAM: users made by administrators go by their own.
+/// The name of a row in IAM: a user created by an administrator keeps the name of its row.
 pub(super) fn name_of(row: &UserRow) -> &str {
     if row.profile.is_member() { &row.profile.display_name } else { &row.name }
 }
@@ -226,8 +226,8 @@ impl Call<'_> {
 }
 
 /// Whether IAM calls of this caller may read and change a row. A key for an account's root or for an administrator has
-/// all of their rights, so no policy of an account opens these rows: only they themselves and administrators reach
-/// them.
+/// all of their rights, so no policy of an account grants access to these rows. Only these users themselves and
+/// administrators can access them.
 fn reaches(caller: &UserCaller, row: &UserRow) -> bool {
     let has_all_rights = row.account() == row.profile.id || row.profile.admin;
     caller.admin || row.profile.id == caller.id || (row.account() == caller.account && !has_all_rights)
@@ -265,7 +265,7 @@ pub(super) fn described(row: &UserRow, whole: bool) -> String {
     text
 }
 
-/// The fields of a role beside its name.
+/// The fields of a role other than its name.
 fn role_elements(row: &UserRow) -> String {
     let profile = &row.profile;
     let mut text =

@@ -11,7 +11,7 @@ use crate::protocol::wire_values::url_decode;
 
 /// 50 tags of two fields each, and the rest.
 const FIELDS_MAX: usize = 256;
-/// Most tags of anything (IAM).
+/// Most tags of any entity (IAM).
 const TAGS_MAX: usize = 50;
 const TAG_KEY_LENGTH_MAX: usize = 128;
 const TAG_VALUE_LENGTH_MAX: usize = 256;

@@ -8,9 +8,9 @@ use super::page::page;
 use super::response::{IamError, element, encoded_document};
 use crate::auth::policy_actions::misspelt_action;
 
-/// Characters of a managed policy (IAM).
+/// Longest managed policy, in characters (IAM).
 const DOCUMENT_SIZE_MAX: usize = 6144;
-/// Most managed policies that are attached to one (IAM).
+/// Most managed policies that are attached to one user, group or role (IAM).
 const ATTACHED_MAX: usize = 10;
 
 impl Call<'_> {
@@ -136,7 +136,7 @@ pub(super) fn no_such_policy(arn: &str) -> IamError {
     IamError::new("NoSuchEntity", 404, format!("Policy {arn} was not found."))
 }
 
-/// Characters of all inline policies together (IAM).
+/// The limit for all inline policies together, in characters (IAM).
 fn inline_size_max(kind: MemberKind) -> usize {
     match kind {
         MemberKind::User => 2048,

@@ -1,4 +1,4 @@
-//! Access keys of users: the caller's own where no user is named.
+//! Access keys of users. A call that names no user applies to the caller's own keys.
 
 use meridian_object::{AccessKey, NewKey, UserChange, UserRow, present};
 
@@ -6,7 +6,7 @@ use super::call::{Call, name_of};
 use super::page::page;
 use super::response::{IamError, element, time};
 
-/// Most access keys of one user (IAM). Administration may give more.
+/// Most access keys of one user (IAM). An administrator may create more.
 const KEYS_MAX: usize = 2;
 
 impl Call<'_> {
@@ -58,7 +58,7 @@ impl Call<'_> {
     }
 
     /// # Errors
-    /// `NoSuchEntity` unless it is one of this user's.
+    /// `NoSuchEntity` unless the key belongs to this user.
     fn named_key(&self, row: &UserRow) -> Result<String, IamError> {
         let access_key = self.form.required("AccessKeyId")?;
         if present(&row.access_keys).any(|(known, _)| known == access_key) {

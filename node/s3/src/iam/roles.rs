@@ -8,12 +8,12 @@ use super::inline::{checked_document, counted};
 use super::response::{IamError, element};
 use crate::auth::principals::known_principals;
 
-/// Lives of sessions, in seconds (STS).
+/// Session durations, in seconds (STS).
 const SESSION_S_DEFAULT: u32 = 3600;
 const SESSION_S_MAX: u32 = 12 * 3600;
-/// Characters of a trust policy (IAM).
+/// Longest trust policy, in characters (IAM).
 const TRUST_SIZE_MAX: usize = 2048;
-/// Characters of a description (IAM).
+/// Longest description, in characters (IAM).
 const DESCRIPTION_LENGTH_MAX: usize = 1000;
 
 impl Call<'_> {

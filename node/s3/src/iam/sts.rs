@@ -1,7 +1,7 @@
 //! STS: the identity of the caller, and temporary credentials.
 //!
-//! Invariants: no session renews itself: only a long-lived key gets one of its own user, and each session ends with the
-//! long-lived key that it derives from.
+//! Invariants: no session can renew itself. Only a long-lived key can get a session for its own user, and each session
+//! ends with the long-lived key that it derives from.
 
 use meridian_object::{ADMINISTRATOR, MemberKind, Session, SessionClaims, SessionOf, UserRow, managed_policy};
 use meridian_policy::{DocumentKind, Policy, decide_assume};
@@ -14,21 +14,21 @@ use super::response::{IamError, element, time};
 use crate::auth::policy_request::TOKEN_ISSUE_TIME;
 use crate::protocol::principal::Principal;
 
-/// Lives of sessions, in seconds (STS).
+/// Session durations, in seconds (STS).
 const SESSION_S_MIN: u32 = 900;
 const ASSUMED_S_DEFAULT: u32 = 3600;
 /// The longest duration of a session that is requested with a session's credentials.
 const CHAINED_S_MAX: u32 = 3600;
 const OWN_S_DEFAULT: u32 = 12 * 3600;
 const OWN_S_MAX: u32 = 36 * 3600;
-/// Of an account's own.
+/// The longest duration of a session of an account's root user.
 const ROOT_S_MAX: u32 = 3600;
-/// Characters of a session policy (STS).
+/// Longest session policy, in characters (STS).
 const POLICY_SIZE_MAX: usize = 2048;
 const SESSION_NAME_LENGTH_MAX: usize = 64;
 /// Most managed policies that a session is narrowed by (STS).
 const POLICY_ARNS_MAX: usize = 10;
-/// Bytes of all of a session's policies, which travel in its token.
+/// Bytes of all of a session's policies, which are stored in its token.
 const PACKED_SIZE_MAX: usize = 4096;
 
 impl Call<'_> {
@@ -185,8 +185,8 @@ impl Call<'_> {
     }
 }
 
-/// Whether a session may call an action at all, independent of policies: no session can create another session, and one
-/// of GetSessionToken can use STS only.
+/// Whether a session may call an action at all, independent of policies: no session can call GetSessionToken, and a
+/// session from GetSessionToken can call only AssumeRole and GetCallerIdentity.
 ///
 /// Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/id_credentials_sts-comparison.html>
 ///
@@ -205,7 +205,7 @@ pub(super) fn check_session(principal: &Principal, action: &str) -> Result<(), I
     }
 }
 
-/// One document with the statements of all. Their ids are removed, because they could collide.
+/// One document with the statements of all `documents`. Statement ids are removed, because they could collide.
 fn merged(documents: &[String]) -> String {
     let mut statements = Vec::new();
     for document in documents {

@@ -52,7 +52,7 @@ impl Call<'_> {
         Ok(users.any(|row| name_of(row).eq_ignore_ascii_case(name)))
     }
 
-    /// Without a name: the caller. An account is described like IAM's root user.
+    /// Describes the caller if no user is named. An account is described like IAM's root user.
     pub async fn get_user(&self) -> Result<String, IamError> {
         if self.form.text("UserName").is_none() {
             let identity = &self.principal.identity;

@@ -1,4 +1,4 @@
-//! Access control lists of objects: GetObjectAcl, PutObjectAcl, and the list of a new object.
+//! Access control lists of objects: GetObjectAcl, PutObjectAcl, and the ACL of a new object.
 
 use meridian_object::{Attributes, Change, ChangeRequest};
 use s3s::{S3Request, S3Response, S3Result, dto};
@@ -13,7 +13,7 @@ use crate::protocol::version_ids::{plain_read, version_id};
 use crate::protocol::wire_values::object_key;
 
 impl Gateway {
-    /// A new object's attributes with its owner and its list.
+    /// A new object's attributes with its owner and its ACL.
     ///
     /// # Errors
     /// Those of `written_access`.
@@ -24,7 +24,7 @@ impl Gateway {
         mut attributes: Attributes,
     ) -> S3Result<Attributes> {
         check_future(attributes.retention, self.objects.now_unix_ms())?;
-        // Ignored, the lock would look set.
+        // If the header were ignored, the client would assume that the lock is set.
         if let Some(name) = headers.keys().find(|name| name.as_str().starts_with("x-amz-object-lock-event-hold")) {
             return Err(header_not_implemented(name.as_str()));
         }

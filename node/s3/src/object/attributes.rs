@@ -1,4 +1,4 @@
-//! What a client sets on an object (headers, user metadata, tags), between the wire and `Attributes`.
+//! Converts an object's headers, user metadata and tags between the wire format and `Attributes`.
 //!
 //! Invariants: stored attributes are returned unchanged.
 
@@ -47,7 +47,7 @@ pub(crate) struct AttributeHeaders {
 }
 
 impl AttributeHeaders {
-    /// From the head of a write. Its metadata comes from s3s, which decodes it.
+    /// Reads the attributes from the headers of a write. The user metadata comes from s3s, which decodes it.
     ///
     /// # Errors
     /// `InvalidRequest` for a repeated header.

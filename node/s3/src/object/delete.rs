@@ -151,7 +151,7 @@ fn parse(object: dto::ObjectIdentifier, bypass_governance: bool) -> (Named, S3Re
     (Named { key: object.key, version: object.version_id }, item)
 }
 
-/// A list damaged on its way would delete other keys.
+/// Requires a digest, because a list of keys that was corrupted in transit would delete the wrong keys.
 ///
 /// # Errors
 /// `InvalidRequest` without a digest of the body.

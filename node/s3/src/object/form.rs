@@ -1,7 +1,7 @@
 //! POST of an object by a browser's form: parses the form, checks its policy and signature, and stores its file like a
 //! PUT.
 //!
-//! s3s supports such forms, but holds the whole file in memory, so they bypass it.
+//! s3s supports such forms, but holds the whole file in memory, so forms bypass s3s.
 //!
 //! Invariants: policy, signature and permissions are checked before any byte of the file is stored; a file that is
 //! larger or smaller than the policy allows is not stored; a field of a form has the same meaning as the header of a
@@ -145,7 +145,8 @@ impl Forms {
     }
 }
 
-/// S3's error for a form that could not be read. A failure of its body is the cause of all others.
+/// S3's error for a form that could not be read. A failure of the body takes precedence, because it causes all other
+/// errors.
 fn form_error(failure: &FormError, context: &RequestContext) -> S3Error {
     if let Some(fault) = context.body_fault() {
         return fault_error(fault);

@@ -43,7 +43,7 @@ const OVERRIDES: [&str; 6] = [
 ///
 /// # Errors
 /// `InvalidRequest` for a part together with a range, and for response headers in an anonymous request;
-/// `InvalidArgument` for one that can't be set.
+/// `InvalidArgument` for a response header that can't be set.
 fn check_read(uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> S3Result<()> {
     let pairs = uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     if headers.contains_key(RANGE) && pairs.clone().any(|(name, _)| name == "partNumber") {
@@ -197,8 +197,8 @@ impl Gateway {
 }
 
 impl Gateway {
-    /// Selects the whole object if the client has a part of another one (`If-Range`, RFC 9110 §13.1.5). Returns also
-    /// whether the requested range applies.
+    /// Selects the whole object if the client has a part of another version (`If-Range`, RFC 9110 §13.1.5). Returns
+    /// also whether the requested range applies.
     async fn get_in_range(
         &self,
         get: GetRequest,
@@ -242,7 +242,7 @@ fn is_same(info: &ObjectInfo, if_range: &HeaderValue) -> bool {
     text == format!("\"{}\"", info.etag) || text == http_date(info.last_modified_unix_ms)
 }
 
-/// The error contains a range that the object does not have.
+/// Adds the requested range to an `InvalidRange` error.
 fn naming_range(failure: S3Error, headers: &HeaderMap) -> S3Error {
     match headers.get(RANGE).and_then(|range| range.to_str().ok()) {
         Some(range) if *failure.code() == S3ErrorCode::InvalidRange => {
@@ -296,9 +296,9 @@ fn tag_count(info: &ObjectInfo) -> Option<i32> {
     i32::try_from(info.attributes.tags.len()).ok().filter(|count| *count > 0)
 }
 
-/// The checksum in the response, if the client requests it: of the whole object when all of it is sent, of a part with
-/// that part. An object whose checksum covers all its bytes has no checksums of its parts (S3), unless there is only
-/// one part.
+/// The checksum in the response, if the client requests it. It is the object's checksum when the whole object is sent,
+/// and a part's checksum when that part is sent. An object whose checksum covers all its bytes has no checksums of its
+/// parts (S3), unless there is only one part.
 pub(crate) fn requested_checksums(
     info: &ObjectInfo,
     range: &Range<u64>,

@@ -76,7 +76,7 @@ pub(crate) fn expiration_header(bucket: Option<&BucketRow>, info: &ObjectInfo) -
     expiration_of(bucket?, info.key.as_str(), info.size, tags, info.last_modified_unix_ms)
 }
 
-/// The same for a version that has just been written.
+/// The same header for a version that has just been written.
 pub(crate) fn expiration_of(
     bucket: &BucketRow,
     key: &str,

@@ -21,7 +21,8 @@ use crate::protocol::xml::Document;
 
 /// Requests a listing with the POSIX attributes of each object (docs/adr/0208).
 const METADATA_HEADER: &str = "x-meridian-metadata";
-/// The metadata that such a listing shows. Who may list a bucket may not read all metadata: that needs s3:GetObject.
+/// The metadata that such a listing shows. The permission to list a bucket does not cover all metadata, which needs
+/// s3:GetObject.
 const LISTED_METADATA: [&str; 7] = ["mode", "uid", "gid", "mtime", "ctime", "atime", "rdev"];
 
 impl Gateway {
@@ -182,7 +183,7 @@ fn is_enforced(row: &BucketRow) -> bool {
     ownership(row).is_ok_and(|ownership| ownership.is_enforced())
 }
 
-/// A token goes before `start-after`; an empty one is the first page.
+/// A token takes precedence over `start-after`. An empty token selects the first page.
 fn start_of_page(token: Option<&str>, start_after: Option<&str>) -> S3Result<Option<String>> {
     match token {
         Some(token) if !token.is_empty() => open_token(token).map(Some),

@@ -27,10 +27,10 @@ use crate::protocol::wire_values::{bucket_name, object_key, rename_source};
 use crate::protocol::xml::Document;
 
 const IN_PLACE_HEADER: &str = "x-meridian-in-place";
-/// Of the response: the source is gone.
+/// The response header that reports that the source was removed.
 const MOVED_HEADER: &str = "x-meridian-moved";
 
-/// What a request asks for instead of a copy.
+/// The operation that a client requests instead of a copy.
 pub(crate) enum WithoutCopy {
     Metadata(ChangeRequest),
     Rename(RenameRequest),
@@ -115,7 +115,8 @@ impl Gateway {
                 let result = Document::new("CopyObjectResult", |xml| {
                     xml.text("ETag", &format!("\"{}\"", renamed.etag));
                     xml.time("LastModified", renamed.stamp.timestamp.unix_ms());
-                    // In the body too, because the response to a long copy begins before its result is known.
+                    // The move is reported in the body too, because the response to a long copy begins before its
+                    // result is known.
                     xml.text("Moved", "true");
                 });
                 let mut response = result.with(dto::CopyObjectOutput::default());
@@ -148,7 +149,8 @@ impl Gateway {
     }
 }
 
-/// A header that sets an attribute. A rename would ignore it, although a policy may have allowed the request for it.
+/// A header that sets an attribute. A rename would ignore it, although a policy may have allowed the request because of
+/// this header.
 fn attribute_header(headers: &HeaderMap) -> Option<&HeaderName> {
     const NAMES: [&str; 8] = [
         "acl",

@@ -41,8 +41,8 @@ impl Gateway {
             xml.part("Owner", &owner);
             xml.text("StorageClass", storage_class(&page.attributes));
             xml.value("PartNumberMarker", marker);
-            // S3 sends it with the last page too. Libraries that use only this field then request another page, and
-            // would start again with the 0 that S3 sends for an empty page.
+            // S3 sends the next marker with the last page too. Libraries that use only this field then request another
+            // page, and would start again with the 0 that S3 sends for an empty page.
             if let Some(last) = page.parts.last() {
                 xml.value("NextPartNumberMarker", last.number);
             }

@@ -12,7 +12,7 @@ use http::request::Parts;
 mod get;
 pub(crate) mod put;
 
-/// Whether the query is at most the operation's name, as AWS's libraries add it, and each header is there once and
+/// Whether the query is at most the operation's name, as AWS's libraries add it, and each header occurs once and is
 /// known to `is_plain`.
 fn is_plain(parts: &Parts, query: &str, is_plain: impl Fn(&str) -> bool) -> bool {
     let headers = &parts.headers;

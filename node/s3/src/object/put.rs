@@ -73,7 +73,7 @@ impl Gateway {
         if !has_digest && is_locked(&attributes, context_of(&extensions).and_then(|context| context.bucket())) {
             let text = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock \
                         parameters";
-            return Err(invalid_request(text)); // a body damaged on its way could not be replaced later
+            return Err(invalid_request(text)); // a body corrupted in transit could not be replaced later
         }
         let length = body_length(input.content_length, &headers, input.body.as_ref())?;
         let body = with_default(verified(input.body, promised, context_of(&extensions).cloned()));
@@ -124,7 +124,7 @@ pub(crate) fn checksum_type(checksums: &[meridian_object::Checksum]) -> Option<d
     checksums.first().map(|first| type_of(first.composite))
 }
 
-/// Whether a checksum is one of the parts' checksums.
+/// The checksum type: composite (computed from the parts' checksums) or full object.
 pub(crate) fn type_of(composite: bool) -> dto::ChecksumType {
     dto::ChecksumType::from_static(kind_name(composite))
 }

@@ -1,4 +1,4 @@
-//! `x-amz-replication-status`: how far an object's own replication has come, for buckets that have a replication
+//! `x-amz-replication-status`: the progress of an object's replication, for buckets that have a replication
 //! configuration. Objects are replicated with or without one; the configuration selects the objects whose status its
 //! owner wants to see.
 //!
@@ -33,7 +33,7 @@ pub(crate) fn replication_status(
     Some(dto::ReplicationStatus::from_static(status))
 }
 
-/// Whether any enabled rule is about an object.
+/// Whether any enabled rule applies to an object.
 fn covers(text: &str, info: &ObjectInfo) -> bool {
     let Ok(document) = from_text::<dto::ReplicationConfiguration>(text) else { return false };
     let rules = document.rules.iter().filter(|rule| rule.status.as_str() == "Enabled");

@@ -30,11 +30,11 @@ pub(crate) struct InboundBody<B> {
     context: Arc<RequestContext>,
 }
 
-/// How a body comes.
+/// The encoding of a body, and how it is verified.
 pub(crate) enum BodyForm {
     /// Unchanged and unverified.
     Plain,
-    /// As it is, with this hash at its end.
+    /// Unchanged, and compared with this hash at its end.
     Hashed(PayloadHasher, PayloadHash),
     Chunked(Box<ChunkFrames>),
 }
@@ -45,7 +45,7 @@ impl BodyForm {
     }
 }
 
-/// A body that broke off; the context holds the reason too.
+/// The error for a body that ended early; the context holds the reason too.
 #[derive(Debug, thiserror::Error)]
 #[error("the request's body broke off: {0:?}")]
 pub(crate) struct BrokenBody(pub BodyFault);

@@ -42,7 +42,7 @@ pub(crate) const ALGORITHMS: [ChecksumAlgorithm; 10] = [
 ];
 
 const HEADER_PREFIX: &str = "x-amz-checksum-";
-/// Headers with this prefix that are no checksums.
+/// Headers with this prefix that are not checksums.
 const NO_CLAIMS: [&str; 3] = ["algorithm", "mode", "type"];
 
 const SEVERAL: &str = "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.";
@@ -123,7 +123,7 @@ pub(crate) fn kind_name(composite: bool) -> &'static str {
     if composite { "COMPOSITE" } else { "FULL_OBJECT" }
 }
 
-/// The header or trailer that carries it.
+/// The header or trailer that carries a checksum of this algorithm.
 pub(crate) fn header(algorithm: ChecksumAlgorithm) -> &'static str {
     match algorithm {
         ChecksumAlgorithm::Crc32 => "x-amz-checksum-crc32",
@@ -159,7 +159,7 @@ pub(crate) fn text(checksum: &Checksum, parts: usize) -> String {
 /// Checksums in responses.
 pub(crate) type Texts = Vec<(ChecksumAlgorithm, String)>;
 
-/// `parts` counts those of a multipart object.
+/// `parts` is the number of parts of a multipart object.
 pub(crate) fn texts(checksums: &[Checksum], parts: usize) -> Texts {
     checksums.iter().map(|checksum| (checksum.algorithm, text(checksum, parts))).collect()
 }
@@ -246,7 +246,8 @@ pub(crate) struct Promised {
 /// Reads the checksum that a request carries or announces.
 ///
 /// # Errors
-/// `InvalidRequest` for more than one, for bad values and for unknown headers: ignored, they would look verified.
+/// `InvalidRequest` for more than one, for bad values and for unknown headers. If these were ignored, the client would
+/// assume that they were verified.
 pub(crate) fn promised(headers: &HeaderMap) -> S3Result<Option<Promised>> {
     let mut found = Vec::new();
     for name in headers.keys() {

@@ -65,7 +65,7 @@ pub(crate) struct RequestContext {
     pub secure: bool,
     /// What the request reads and writes.
     trace: OnceLock<RequestTrace>,
-    /// Its place in a distributed trace, of this gateway or of the client.
+    /// The request's position in a distributed trace, of this gateway or of the client.
     trace_parent: OnceLock<TraceParent>,
     /// The XML body, for decisions that depend on it.
     xml: OnceLock<Bytes>,
@@ -75,11 +75,11 @@ pub(crate) struct RequestContext {
     denied: OnceLock<HashSet<usize>>,
     /// The precondition that failed, by its header.
     condition: OnceLock<&'static str>,
-    /// The place among the requests of the key that signed it.
+    /// The request's slot in the concurrency limit of the access key that signed it.
     place: OnceLock<Arc<KeyPermit>>,
     /// The connection of the request.
     pub connection: Connection,
-    /// The place among the requests whose sender is not known yet, if it has one.
+    /// The request's slot among the requests whose sender is not known yet, if it has one.
     unauthenticated: OnceLock<Place>,
     /// The trailers of an `aws-chunked` body.
     trailers: OnceLock<Trailers>,
@@ -244,12 +244,13 @@ impl RequestContext {
         let _ = self.denied.set(places);
     }
 
-    /// The place of the key that signed the request, once its signature was verified.
+    /// The request's slot in the concurrency limit of its access key, once its signature was verified.
     pub fn place(&self) -> Option<&Arc<KeyPermit>> {
         self.place.get()
     }
 
-    /// Takes a place among the running requests of a key, whose signature was verified; false if all are taken.
+    /// Acquires a slot among the running requests of a key whose signature was verified. Returns false if no slot is
+    /// free.
     pub fn take_place(&self, limits: &Arc<KeyLimits>, access_key: &str, is_admin: bool) -> bool {
         if !self.connection.authenticated(is_admin) {
             return false;
@@ -262,7 +263,7 @@ impl RequestContext {
         true
     }
 
-    /// Gives the request its place among those whose sender is not known.
+    /// Stores the request's slot among the requests whose sender is not known.
     pub fn set_unauthenticated(&self, place: Place) {
         let _ = self.unauthenticated.set(place);
     }

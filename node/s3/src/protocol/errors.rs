@@ -32,7 +32,7 @@ pub(crate) fn invalid_argument(name: &str, reason: &str) -> S3Error {
     with_details(error(S3ErrorCode::InvalidArgument, message), [("ArgumentName", name)])
 }
 
-/// The same with the value of the argument.
+/// Like `invalid_argument`, with the value of the argument.
 pub(crate) fn invalid_value(name: &str, value: &str, reason: &str) -> S3Error {
     with_details(invalid_argument(name, reason), [("ArgumentValue", value)])
 }

@@ -1,5 +1,5 @@
-//! What the access log of a bucket needs from a request's head. It is kept until the response is known, when the
-//! bucket's log writes its line (`bucket::access_log_lines`).
+//! The fields of a request's head that the access log of a bucket needs. They are kept until the response is known,
+//! when the bucket's log writes its line (`bucket::access_log_lines`).
 //!
 //! Invariants: no secret is kept; a text can be quoted, or can be a field without spaces.
 
@@ -14,7 +14,7 @@ use crate::protocol::signature_fields::{SCHEME_V2, scheme_of};
 /// Longest text from a client in a line, in bytes.
 const TEXT_LENGTH_MAX: usize = 1024;
 
-/// The fields of a request's head that the access log needs, kept until the response is there.
+/// The fields of a request's head that the access log needs, kept until the response is known.
 #[derive(Debug)]
 pub(crate) struct LoggedHead {
     pub target: String,
@@ -24,7 +24,7 @@ pub(crate) struct LoggedHead {
     pub version: Option<String>,
     /// Length of an upload without its `aws-chunked` frames.
     pub length: Option<u64>,
-    /// Of the signature: its version and its place.
+    /// The signature's version and its location in the request.
     pub signature: Option<(&'static str, &'static str)>,
 }
 

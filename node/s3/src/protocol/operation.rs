@@ -26,7 +26,7 @@ macro_rules! operations {
         }
 
         impl Operation {
-            /// Those of S3, by name.
+            /// The operations of S3, by name.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             pub fn name(self) -> &'static str {
@@ -236,7 +236,7 @@ impl Operation {
     ///
     /// # Errors
     /// `MethodNotAllowed` with the allowed methods; `InvalidRequest` for a GET of `NOT_OF_OBJECTS`;
-    /// `PreconditionFailed` for a POST to a bucket that is no form.
+    /// `PreconditionFailed` for a POST to a bucket if the request is not a form.
     pub fn of(method: &Method, resource: Resource, query: &str) -> S3Result<Self> {
         let (own, sub): (Methods, &[(&str, Methods)]) = match resource {
             Resource::Service => (SERVICE, &[]),
@@ -272,7 +272,8 @@ impl Operation {
         })
     }
 
-    /// The operation once the headers are known, also those of a presigned URL: a copy has its source in one.
+    /// The operation once the headers are known, including those of a presigned URL. A copy is identified by its source
+    /// header.
     pub fn with_headers(self, headers: &HeaderMap) -> Self {
         match self {
             Op::PutObject if headers.contains_key("x-amz-copy-source") => Op::CopyObject,
@@ -294,7 +295,7 @@ pub(crate) fn query_value(uri: &Uri, wanted: &str) -> Option<String> {
     pairs.find(|(name, _)| *name == wanted).and_then(|(_, value)| url_decode(value))
 }
 
-/// Whether a parameter is there once, with this value.
+/// Whether a parameter occurs exactly once, with this value.
 fn is(query: &str, wanted: &str, value: &str) -> bool {
     let mut values = parameters(query).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
     values.next().and_then(url_decode).is_some_and(|it| it == value) && values.next().is_none()

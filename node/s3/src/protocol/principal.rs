@@ -15,7 +15,7 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// The canonical id of the account that owns what it creates; stored as the owner of buckets.
+    /// The canonical id of the account that owns the resources that the sender creates; stored as the owner of buckets.
     pub fn owner(&self) -> &str {
         &self.identity.account
     }

@@ -30,7 +30,7 @@ const CUSTOMER_ALGORITHM: HeaderName = HeaderName::from_static("x-amz-server-sid
 /// Its value must not appear in condition keys.
 pub(crate) const CUSTOMER_KEY: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-customer-key");
 const CUSTOMER_MD5: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-customer-key-md5");
-/// The same three for the source of a copy.
+/// The same three headers for the source of a copy.
 const SOURCE_ALGORITHM: HeaderName =
     HeaderName::from_static("x-amz-copy-source-server-side-encryption-customer-algorithm");
 pub(crate) const SOURCE_KEY: HeaderName =
@@ -102,7 +102,7 @@ impl Sse {
     /// The customer's key for the object of a request.
     ///
     /// # Errors
-    /// Those of `requested`.
+    /// Those of `requested_encryption`.
     pub fn customer_key(self, headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
         self.key(headers, [&CUSTOMER_ALGORITHM, &CUSTOMER_KEY, &CUSTOMER_MD5])
     }
@@ -110,7 +110,7 @@ impl Sse {
     /// The customer's key for the source of a copy.
     ///
     /// # Errors
-    /// Those of `requested`.
+    /// Those of `requested_encryption`.
     pub fn source_key(self, headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
         self.key(headers, [&SOURCE_ALGORITHM, &SOURCE_KEY, &SOURCE_MD5])
     }
@@ -118,7 +118,7 @@ impl Sse {
     /// The customer's key of a read or a part, which has no other headers about encryption.
     ///
     /// # Errors
-    /// Those of `requested`; `InvalidArgument` for headers that belong to a write.
+    /// Those of `requested_encryption`; `InvalidArgument` for headers that belong to a write.
     pub fn key_alone(self, headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
         for name in [SSE, KMS_KEY_ID, KMS_CONTEXT, BUCKET_KEY] {
             if headers.contains_key(&name) {

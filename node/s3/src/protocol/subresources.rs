@@ -23,8 +23,8 @@ pub(crate) fn names_subresource(uri: &Uri) -> bool {
 /// is refused.
 ///
 /// # Errors
-/// When the query names a sub-resource other than those in `allowed`: `NotImplemented` for what is not offered at all,
-/// `InvalidArgument` for a parameter that this operation does not take, else `MethodNotAllowed`.
+/// When the query names a sub-resource other than those in `allowed`: `NotImplemented` for an unsupported sub-resource,
+/// `InvalidArgument` for a parameter that this operation does not accept, else `MethodNotAllowed`.
 pub(crate) fn refuse_subresources(method: &Method, uri: &Uri, allowed: &[&str]) -> S3Result<()> {
     for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -1,7 +1,7 @@
 //! The target of a request, from its host and path: a bucket, an object in it, or the service itself.
 //!
 //! Only subdomains of configured domains name a bucket. Every other host means path style, so that an address or an
-//! unknown alias is never taken for a bucket.
+//! unknown alias is never mistaken for a bucket.
 
 use std::borrow::Cow;
 

@@ -116,10 +116,10 @@ pub(crate) fn url_encode(text: &str) -> String {
     encoded
 }
 
-/// The key that a RenameObject renames. Clients name it alone or behind its bucket, with or without a leading slash.
+/// The key that a RenameObject renames. Clients name it alone or after its bucket, with or without a leading slash.
 ///
 /// # Errors
-/// `InvalidArgument` if the header is missing or is no key.
+/// `InvalidArgument` if the header is missing or is not a valid key.
 pub(crate) fn rename_source(headers: &http::HeaderMap, bucket: &BucketName) -> S3Result<ObjectKey> {
     const NAME: &str = "x-amz-rename-source";
     let value = single(headers, &http::HeaderName::from_static(NAME))?.map(header_text);

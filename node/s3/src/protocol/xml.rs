@@ -14,7 +14,7 @@ use s3s::xml::{SerializeContent, Serializer};
 
 use crate::protocol::wire_values::{event_time, format_timestamp};
 
-/// Of S3's documents.
+/// The XML namespace of S3's documents.
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>";
 

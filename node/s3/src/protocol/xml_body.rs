@@ -2,7 +2,7 @@
 //! their end before s3s sees them, within one budget for all, because s3s would read them without a time limit, accept
 //! a DTD and respond 500 to a wrong hash.
 //!
-//! Invariants: all bytes in memory stay within the budget, or are counted in the places of requests whose sender is not
+//! Invariants: all bytes in memory stay within the budget, or are counted in the slots of requests whose sender is not
 //! known yet; a body is passed on only if every digest in the request is correct.
 
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const BUDGET_WAIT: Duration = Duration::from_secs(5);
 
 /// The SHA-256 hash of a body without bytes.
 const HASH_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-/// The memory reserved for administrators, in addition to that of all senders.
+/// The budget divided by this number is reserved for administrators, in addition to the budget for all senders.
 const RESERVED_PART: usize = 8;
 
 /// Memory for XML bodies, shared by all authenticated requests of a gateway.
@@ -71,7 +71,7 @@ impl XmlBudget {
         }
     }
 
-    /// Reads a body whose sender is not known yet, within the place of its request.
+    /// Reads a body whose sender is not known yet, within the memory limit of its request's slot.
     ///
     /// # Errors
     /// `MaxMessageLengthExceeded`, `SlowDown`, and those of `read_document`.
@@ -205,7 +205,7 @@ pub(crate) fn content_md5(text: &str) -> S3Result<[u8; 16]> {
     value.ok_or_else(|| error(S3ErrorCode::InvalidDigest, "The Content-MD5 you specified was invalid."))
 }
 
-/// Whether there is a `<!` that begins no comment: s3s would skip its content, key names included.
+/// Whether there is a `<!` that does not begin a comment: s3s would skip its content, key names included.
 fn has_declaration(bytes: &[u8]) -> bool {
     let mut rest = bytes;
     while let Some(at) = rest.windows(2).position(|pair| pair == b"<!") {

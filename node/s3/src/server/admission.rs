@@ -36,7 +36,7 @@ use crate::protocol::wire_values::url_decode;
 use crate::protocol::xml_body::{UnreadDocument, XmlBudget, XmlPermit, check_digests, check_payload_hash};
 use crate::server::config::GatewayLimits;
 
-/// The longest life of a presigned URL: seven days (S3).
+/// The longest validity of a presigned URL: seven days (S3).
 const PRESIGNED_EXPIRY_S_MAX: u64 = 7 * 24 * 3600;
 const QUERY_ERROR: &str = "AuthorizationQueryParametersError";
 const CREDENTIAL_FORM: &str =
@@ -53,7 +53,7 @@ pub(crate) struct Admission {
 /// How a request's body is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BodyKind {
-    /// Left alone.
+    /// The body is not read.
     Ignored,
     Xml,
     Upload,
@@ -120,8 +120,8 @@ impl Admission {
     /// The body of an upload, decoded, and verified by its hash or those of its chunks.
     ///
     /// # Errors
-    /// `MissingContentLength` (411) for a body of unknown length with a signed hash, because its client had all of it,
-    /// and for frames without a decoded length.
+    /// `MissingContentLength` (411) for a body of unknown length with a signed hash, because the client had the whole
+    /// body to compute the hash, and for frames without a decoded length.
     fn upload(
         &self,
         parts: &Parts,
@@ -150,8 +150,8 @@ impl Admission {
     }
 
     /// Reads a body that the signature of the request covers, like those of IAM, STS and S3 Control: the sender is
-    /// known only afterwards. Memory for it among all documents is reserved once it is complete, so that slow clients
-    /// hold none.
+    /// known only afterwards. Its memory is reserved in the budget for documents only once the body is complete, so
+    /// that slow clients hold none.
     ///
     /// # Errors
     /// The error response.
@@ -214,7 +214,8 @@ fn check_absent_body(parts: &Parts, kind: BodyKind) -> S3Result<()> {
     }
 }
 
-/// Ignored, the source would look copied.
+/// Refuses `x-amz-copy-source` on a request that can't copy. If the header were ignored, the client would assume that
+/// the source was copied.
 ///
 /// # Errors
 /// `InvalidArgument`.
@@ -347,7 +348,7 @@ fn check_signature_form(parts: &Parts, signature_v2: bool) -> S3Result<()> {
             }
             let Some(signed) = value("X-Amz-SignedHeaders") else { return Ok(()) }; // `check_scope` reports it
             let signed = signed.replace("%3B", ";").replace("%3b", ";");
-            // A presigned URL does not know its body: the header may come with the request.
+            // A URL is presigned before its body is known, so the header may come with the request.
             check_signed(parts, &signed, &[PAYLOAD_HEADER])
         }
         None => Ok(()), // anonymous: `guard` decides
@@ -400,8 +401,8 @@ fn check_digest(headers: &HeaderMap) -> S3Result<()> {
 
 /// `host` and every `x-amz-*` header change what a request means, so the signature must cover all of them.
 ///
-/// A name counts only in the form of the canonical request. A name with other letters or a space, or one beside an
-/// unreadable value, might not be covered, and then anyone could add headers to a captured request.
+/// A name counts only in the form of the canonical request. A name with other letters or a space, or one whose header
+/// has an unreadable value, might not be covered, and then anyone could add headers to a captured request.
 fn check_signed(parts: &Parts, signed: &str, exempt: &[&str]) -> S3Result<()> {
     let signed = signed.split(';');
     let is_signed = |wanted: &str| signed.clone().any(|name| name == wanted);

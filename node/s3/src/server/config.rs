@@ -25,7 +25,7 @@ pub struct S3Config {
     pub durable_everywhere: Option<DurableEverywhere>,
     /// Accepts requests, URLs and forms with Signature Version 2.
     pub signature_v2: bool,
-    /// Accepts customers' keys (SSE-C) over plain HTTP: only for networks where no one can listen.
+    /// Accepts customers' keys (SSE-C) over plain HTTP: only for networks that are safe from eavesdropping.
     pub customer_keys_over_http: bool,
     /// TLS for clients; without it the port uses plain HTTP.
     pub tls: Option<Arc<ClientTls>>,

@@ -3,7 +3,7 @@
 //! whose writes have not arrived here (session-waits-for-token).
 //!
 //! This datacenter only authenticates the sender: a request with an invalid signature is refused, and so is an
-//! anonymous one that the bucket's lists and policies here do not allow. Everything else is decided in the other
+//! anonymous one that the bucket's ACLs and policies here do not allow. Everything else is decided in the other
 //! datacenter, by the same gateway, which receives the request through `ForwardedRequests` and not through a port.
 //!
 //! The response to a write waits, within a limit, until this datacenter has applied what the other one has written, so
@@ -38,13 +38,13 @@ const UPLOAD_ID: &str = "uploadId";
 /// `Retry-After` while the other datacenter can't be reached.
 const RETRY_AFTER_S: u32 = 5;
 
-/// A body on its way between datacenters.
+/// A body in transit between datacenters.
 pub type ForwardBody = UnsyncBoxBody<Bytes, StdError>;
 
 /// Forwards requests to other datacenters.
 #[async_trait]
 pub trait Forward: Send + Sync + 'static {
-    /// Whether it is another member.
+    /// Whether `datacenter` is another member of the cluster.
     fn is_other_member(&self, datacenter: DatacenterId) -> bool;
 
     /// The datacenter that handles all requests instead of this one, which is still copying the metadata of the others.
@@ -99,7 +99,7 @@ impl Why {
     }
 }
 
-/// Marks a request from another datacenter, and a response of one.
+/// Marks a request from another datacenter, and a response from another datacenter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Forwarded;
 
@@ -201,7 +201,7 @@ pub(crate) async fn forwarded(
     Ok(Response::from_parts(head, Body::http_body_unsync(body)))
 }
 
-/// Takes from a response where the other datacenter has written.
+/// Removes and parses the response header that lists the partitions that the other datacenter has written to.
 fn written_there(headers: &mut HeaderMap) -> Option<WrittenPlaces> {
     headers.remove(WRITTEN_HEADER)?.to_str().ok()?.parse().ok()
 }

@@ -25,7 +25,7 @@ use crate::bucket::cors::CrossOrigin;
 use crate::protocol::context::RequestContext;
 use crate::server::respond::{Responder, add_ids, may_send_body};
 
-/// A document must begin with it, so it is sent before the spaces.
+/// A document must begin with the XML declaration, so it is sent before the spaces.
 const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
 /// A response whose result is not known yet.

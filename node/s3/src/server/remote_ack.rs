@@ -15,7 +15,7 @@ use crate::protocol::object_errors::object_error;
 /// Headers of the replaced response that the error keeps.
 const KEPT_HEADERS: [HeaderName; 2] = [ETAG, HeaderName::from_static("x-amz-version-id")];
 
-/// The acknowledgement that a request requires, with its place among the waiting ones; reads require none.
+/// The acknowledgement that a request requires, with its slot among the waiting writes; reads require none.
 ///
 /// # Errors
 /// `InvalidArgument`, `SlowDown`.

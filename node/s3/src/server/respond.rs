@@ -55,7 +55,7 @@ const HOST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-id-2");
 /// The position of the response, for a session that continues in another region (session-waits-for-token).
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-meridian-token");
 
-/// The place of the request in a distributed trace (W3C).
+/// The position of the request in a distributed trace (W3C).
 const TRACEPARENT_HEADER: HeaderName = HeaderName::from_static("traceparent");
 
 const COPY_SOURCE: &str = "x-amz-copy-source";
@@ -82,13 +82,13 @@ pub(crate) struct Responder {
     pub store: Option<Store>,
 }
 
-/// The parts of a gateway that use `Objects`, beside the operations of S3's REST API.
+/// The parts of a gateway that use `Objects`, other than the operations of S3's REST API.
 pub(crate) struct Store {
     /// Handles most GETs and PUTs without s3s.
     pub gateway: Gateway,
     /// Handles forms posted to `/`.
     pub iam: Iam,
-    /// A read of a bucket's tags, as Terraform sends it.
+    /// Handles S3 Control requests for a bucket's tags, which Terraform sends.
     pub control: ControlTags,
     /// Handles the forms of browsers, which s3s would hold in memory.
     pub forms: Forms,
@@ -128,7 +128,7 @@ impl Responder {
         let trace = RequestTrace::below(requested.as_ref().map_or(Ack::Local, AckTurn::ack), span.parent());
         let trace = if request.extensions().get::<Forwarded>().is_some() { trace.with_places() } else { trace };
         context.set_trace(trace.clone());
-        // A write keeps its place among those that wait for other datacenters until its response.
+        // A write keeps its slot among the writes that wait for other datacenters until its response.
         let (outcome, _turn) = match requested {
             Ok(turn) => (self.run_or_catch(request, context).await, Some(turn)),
             Err(refusal) => (Err(refusal), None),
@@ -141,7 +141,7 @@ impl Responder {
         };
         let is_forwarded = outcome.as_ref().is_ok_and(|it| it.extensions().get::<Forwarded>().is_some());
         let mut response = outcome.unwrap_or_else(|failure| error_response(&failure, &method, uri.path(), context));
-        // The response of another datacenter has these headers already, with the id in its logs.
+        // The response of another datacenter has these headers already, with the request id that its logs use.
         if !is_forwarded {
             add_ids(response.headers_mut(), context);
             if let Some(objects) = self.objects() {
@@ -240,8 +240,8 @@ impl Responder {
         self.store.as_ref().map(|store| &store.gateway.objects)
     }
 
-    /// `run` for a request that waits for its client before its sender is known: it has a place, and may be dropped for
-    /// newer ones.
+    /// `run` for a request that waits for its client before its sender is known. The request holds a slot, and may be
+    /// dropped in favour of newer requests.
     async fn run_unauthenticated(
         &self,
         request: Request<RequestBody>,
@@ -385,7 +385,7 @@ impl Responder {
     }
 
     /// Refuses requests that must not be forwarded to another datacenter: those with an invalid signature, and
-    /// anonymous ones that are not allowed. Only authenticated clients may take the places for forwarding.
+    /// anonymous ones that are not allowed. Only authenticated clients may occupy the slots for forwarding.
     async fn check_sender(&self, parts: &Parts, context: &Arc<RequestContext>) -> S3Result<()> {
         let operation = self.admission.admit_head(parts, context.target.resource())?;
         let mut head = parts.clone();
@@ -415,8 +415,8 @@ impl Responder {
         forwarded(forward, to, Why::Session, bodiless(parts), context).await.ok()
     }
 
-    /// What the listener needs with the response: the place of the key, and the fields of the access log if there is
-    /// one.
+    /// The data that the listener needs with the response: the access key's slot, and the fields of the access log if
+    /// there is one.
     pub(crate) fn note_of(&self, context: &RequestContext, response: &mut Response<Body>) -> AccessNote {
         let error_code = response.extensions_mut().remove::<ErrorCode>().map(|ErrorCode(code)| code);
         let place = context.place();
@@ -424,7 +424,7 @@ impl Responder {
         if !self.has_access_log {
             return AccessNote { error_code, held, ..AccessNote::default() };
         }
-        // The response of another datacenter has the id in the logs there.
+        // The response of another datacenter has the request id that its logs use.
         let id = response.headers().get(REQUEST_ID_HEADER).and_then(|id| id.to_str().ok()).unwrap_or(&context.id);
         AccessNote {
             request_id: id.to_owned(),

@@ -1,11 +1,11 @@
-//! Requests whose sender is not known yet: which ones those are, and the limited places that they share.
+//! Requests whose sender is not known yet: how they are recognised, and the limited slots that they share.
 //!
 //! Most requests have a signature in their head, which the server verifies before it waits for the body. It cannot do
 //! that for anonymous requests, and for forms, whose signature is in the body or covers it. Each of these requests
-//! takes one of a limited number of places (`Places`), which also limit the memory for their bodies. When all places
-//! are taken, a new request replaces the oldest one.
+//! acquires one of a limited number of slots (`Places`), which also limit the memory for their bodies. When all slots
+//! are in use, a new request replaces the oldest one.
 //!
-//! Invariant: the server waits for the body of such a request only if the request has a place.
+//! Invariant: the server waits for the body of such a request only if the request has a slot.
 
 use http::header::AUTHORIZATION;
 use http::{Method, Request};

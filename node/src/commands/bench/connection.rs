@@ -37,7 +37,7 @@ pub struct ServerResponse {
 
 /// The connections of one client, by `host:port`; all to servers of one target.
 pub struct Connections {
-    /// For `https`.
+    /// The connector for `https`.
     tls: TlsConnector,
     open: HashMap<String, SendRequest<Content>>,
 }

@@ -24,13 +24,13 @@ pub fn scatter(turn: u64) -> u64 {
 pub struct Contents {
     /// The common beginning.
     front: Bytes,
-    /// Has seen the front.
+    /// The hasher state after `front`.
     hasher: PayloadHasher,
     own_size: u64,
 }
 
 impl Contents {
-    /// Of `size` bytes each.
+    /// Bodies of `size` bytes each.
     pub fn new(size: u64) -> Self {
         let own_size = size.min(OWN_SIZE_MAX);
         let front = own(u64::MAX, size - own_size);

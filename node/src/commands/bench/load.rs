@@ -30,7 +30,7 @@ const MIXED_PUTS_OF_TEN: u64 = 3;
 pub struct Endpoints {
     pub s3: String,
     pub credentials: Credentials,
-    /// Of the blob API, if there is one.
+    /// The endpoint of the blob API, if there is one.
     pub rest: Option<String>,
     /// The authorities that `https` endpoints are verified with.
     pub tls: Arc<ClientConfig>,
@@ -39,7 +39,7 @@ pub struct Endpoints {
 /// The amount of data and the number of clients.
 #[derive(Debug, Clone, Copy)]
 pub struct Volume {
-    /// Of each object, in bytes.
+    /// The size of each object, in bytes.
     pub size: u64,
     pub objects: u64,
     pub clients: u32,
@@ -88,7 +88,7 @@ impl Load {
         Arc::new(Self { endpoints, scope: Scope::new("us-east-1", "s3"), blobs: Mutex::new(Vec::new()) })
     }
 
-    /// Makes the bucket.
+    /// Creates the bucket.
     pub async fn prepare(&self) -> Result<()> {
         let response =
             self.send(&mut Connections::new(&self.endpoints.tls), Method::PUT, &format!("/{BUCKET}")).await?;

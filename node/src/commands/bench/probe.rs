@@ -9,8 +9,8 @@ use serde::Serialize;
 
 const SYNCS: usize = 200;
 const LARGE_BYTES: usize = 4 << 20;
-/// As much as the server writes of large objects by default: the page cache must grow as much as for the server, which
-/// is the largest cost if a host gives a virtual machine its memory page by page.
+/// The same amount as the server writes for large objects by default, so that the page cache grows as much as for the
+/// server. That growth is the largest cost if a host allocates a virtual machine's memory page by page.
 const LARGE_WRITES: usize = 64;
 
 #[derive(Debug, Clone, Copy, Serialize)]

@@ -46,9 +46,9 @@ pub fn memory_of(process: u32) -> Result<Memory> {
 /// Disk space that a directory uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Disk {
-    /// All of it, in allocated blocks.
+    /// The total, in allocated blocks.
     pub bytes: u64,
-    /// Of write-ahead logs, whose size is bounded.
+    /// The space of write-ahead logs, whose size is bounded.
     pub wal_bytes: u64,
 }
 

@@ -1,5 +1,5 @@
-//! The report of a benchmark: JSON with stable field names, Markdown, a table. It formats measurements that others have
-//! made.
+//! The report of a benchmark: JSON with stable field names, Markdown, a table. It formats measurements that other
+//! modules have made.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -116,7 +116,7 @@ pub struct Report {
 }
 
 impl Row {
-    /// `used`: CPU time of each process of the server, and at the end that of this one.
+    /// `used`: CPU time of each process of the server, followed by that of this process.
     pub fn of(
         target: &'static str,
         workload: Workload,
@@ -191,7 +191,7 @@ impl Report {
         }
     }
 
-    /// Adds a row; that of a compared target directly follows the first one's.
+    /// Adds a row. The row of a compared target directly follows the row of the first target.
     pub fn add(&mut self, mut row: Row) {
         let first = self.rows.iter().rfind(|first| first.workload == row.workload && first.target != row.target);
         row.first_to_this = first.map(|first| first.operations_per_second / row.operations_per_second);

@@ -57,7 +57,7 @@ impl Target {
         Ok(Self { name: "meridian", endpoints, processes: own.into_iter().chain(processes).collect(), hosted })
     }
 
-    /// The target that it is compared with, if any.
+    /// The target to compare with, if any.
     pub fn compared(connection: &ConnectionArgs, args: &BenchArgs) -> Result<Option<Self>> {
         let Some(endpoint) = &args.compare else { return Ok(None) };
         Ok(Some(Self { processes: args.compare_pid.clone(), ..Self::elsewhere("compared", endpoint, connection)? }))

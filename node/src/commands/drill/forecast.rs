@@ -1,4 +1,4 @@
-//! Says in advance what clients will see while a datacenter is cut off, and what would be lost with it now.
+//! Predicts what clients will see while a datacenter is cut off, and what would be lost with it now.
 //!
 //! Pure: it derives everything from the status of replication and the settings of the buckets.
 
@@ -12,7 +12,7 @@ const NAMES_MAX: usize = 20;
 /// Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Forecast {
-    /// When it was made, in milliseconds since the Unix epoch.
+    /// When the forecast was made, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The headline of `replication status`.
     pub state: String,

@@ -1,7 +1,8 @@
-//! Determines which acknowledged writes would be lost with a datacenter: those of which the others together do not have
-//! the entry, or not all bytes.
+//! Determines which acknowledged writes would be lost with a datacenter. A write is lost if the other datacenters
+//! together do not have its log entry or all of its bytes.
 //!
-//! Pure. Invariant: what one survivor has counts for all, because survivors pass entries and bytes on to each other.
+//! Pure. Invariant: data that one survivor has counts for all survivors, because survivors pass entries and bytes on to
+//! each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The most lost writes that a report lists. All are counted.
 const LISTED_MAX: usize = 100_000;
 
-/// What the survivors have together.
+/// The data that the survivors have together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Saved {
     /// The last applied sequence of each partition.
@@ -43,7 +44,7 @@ impl Saved {
     }
 }
 
-/// The positions behind which something may be missing: what every survivor has completely is saved.
+/// The positions after which writes may be missing. Writes that every survivor has completely are safe.
 pub fn doubtful_from(positions: &[DrillPosition]) -> Vec<DrillPlace> {
     let mut least: BTreeMap<u16, (u32, u64)> = BTreeMap::new();
     for (partition, incarnation, sequence) in positions.iter().flat_map(|position| &position.whole) {
@@ -62,7 +63,7 @@ pub struct Losses {
     /// Different keys among those that are listed.
     pub objects: u64,
     pub bytes: u64,
-    /// When the oldest and the newest were acknowledged, in milliseconds since the Unix epoch.
+    /// When the oldest and the newest write were acknowledged, in milliseconds since the Unix epoch.
     pub oldest_ms: Option<u64>,
     pub newest_ms: Option<u64>,
     /// In the order of their partitions, at most 100,000.
@@ -125,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_write_is_saved_if_the_survivors_have_its_entry_and_its_bytes_together() {
-        // One has the entries, the other one the bytes.
+        // One survivor has the entries, and the other has the bytes.
         let positions = [position(8, 4, 100), position(5, 3, 700)];
         assert_eq!(doubtful_from(&positions), [(0, 0, 3)]);
         let mut losses = Losses::default();

@@ -18,7 +18,7 @@ const LOST_SHOWN_MAX: usize = 100;
 /// ran the command, unless noted otherwise.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DrillReport {
-    /// 1; a later form has another number.
+    /// The format version, currently 1. A later format has another number.
     pub form: u32,
     /// The version of the command.
     pub version: String,
@@ -32,14 +32,15 @@ pub struct DrillReport {
     pub result: Option<DrillResult>,
 }
 
-/// What happened.
+/// The result of the drill.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct DrillResult {
-    /// When the links were closed, by the clock of the datacenter: what would have been lost was acknowledged before.
+    /// When the links were closed, by the datacenter's clock. Writes that would have been lost were acknowledged
+    /// earlier.
     pub cut_at_ms: u64,
-    /// When they were opened, by the same clock.
+    /// When the links were opened, by the same clock.
     pub healed_at_ms: u64,
-    /// The drill was ended before its time.
+    /// The drill was ended early.
     pub is_interrupted: bool,
     /// What would have been lost if the datacenter had been destroyed when its links were closed.
     pub losses: Losses,
@@ -58,7 +59,7 @@ pub struct DrillResult {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct DatacenterResult {
     pub name: String,
-    /// Mutations that it accepted itself.
+    /// Mutations that the datacenter accepted itself.
     pub writes_accepted: u64,
     /// Requests of clients.
     pub requests_served: u64,
@@ -82,7 +83,7 @@ pub fn time(unix_ms: u64) -> String {
     at.map_or_else(|| unix_ms.to_string(), |at| at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string())
 }
 
-/// The name of the report's files, without their ending.
+/// The name of the report's files, without their extension.
 pub fn file_name(report: &DrillReport) -> String {
     let at_ms = report.result.as_ref().map_or(report.forecast.at_ms, |result| result.cut_at_ms);
     format!("drill-{}-{}", report.lost, time(at_ms).replace([':', '-'], ""))

@@ -1,7 +1,7 @@
 //! Counts the requests of clients that a datacenter served and refused, from the `/metrics` of its nodes.
 //!
 //! Invariants: requests of operators and health checks do not count; a node that restarts begins at zero, and loses
-//! only what it had counted since the last look.
+//! only what it had counted since the last sample.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const REFUSED_FROM: u16 = 500;
 /// Requests by gateway, operation and status.
 type Counts = BTreeMap<(String, String, u16), u64>;
 
-/// The requests of one datacenter since the first look.
+/// The requests of one datacenter since the first sample.
 #[derive(Debug, Clone, Default)]
 pub struct Traffic {
     /// The last figures of each node.
@@ -35,7 +35,7 @@ pub struct Refusals {
 }
 
 impl Traffic {
-    /// Takes the metrics of the nodes. The first figures of a node are where its count begins.
+    /// Records the metrics of the nodes. The first values of a node are the baseline for its counts.
     pub fn look(&mut self, texts: Vec<(String, Option<String>)>) {
         for (node, text) in texts {
             let Some(text) = text else { continue };

@@ -1,4 +1,4 @@
-//! The other store as the commands see it: what it has, and the settings of its buckets.
+//! The other store as the commands see it: its contents, and the settings of its buckets.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::tls_client::read_ca;
 
 /// Settings that both stores have, in the order in which they are set.
 const SETTINGS: [&str; 7] = ["versioning", "object-lock", "policy", "cors", "tagging", "encryption", "lifecycle"];
-/// Settings that name other systems, and how to recognise that there are some.
+/// Settings that name other systems, and how to recognise that they are set.
 const LEFT_OUT: [(&str, &str, &str); 2] = [
     ("notification", "Configuration>", "its notifications: their targets belong to the other store"),
     ("replication", "<Rule>", "its replication to another store"),
@@ -37,7 +37,7 @@ pub struct Store {
     pub ca_pem: Option<String>,
 }
 
-/// What a bucket of the other store has.
+/// The contents of a bucket of the other store.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Count {
     pub bucket: String,
@@ -57,7 +57,7 @@ pub struct Plan {
     pub buckets: Vec<Count>,
     pub versions: u64,
     pub bytes: u64,
-    /// From the speed of some objects; `None` if there are none.
+    /// Estimated from the speed of reading some objects; `None` if there are no objects.
     pub estimate_ms: Option<u64>,
 }
 

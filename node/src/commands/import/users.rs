@@ -24,11 +24,11 @@ struct UsersReport {
     access_keys: usize,
     groups: Vec<String>,
     policies: Vec<String>,
-    /// What can't be imported, and what was there already.
+    /// Items that can't be imported, and items that already existed.
     left_out: Vec<String>,
 }
 
-/// Creates what is in the export. It may be repeated: what exists stays as it is.
+/// Creates the items in the export. It may be repeated, because existing items are not changed.
 pub async fn import_users(connection: &ConnectionArgs, export: &Path, dry_run: bool) -> Result<ExitCode> {
     let archive = std::fs::read(export).with_context(|| format!("read {}", export.display()))?;
     let iam = MinioIam::read(&archive).with_context(|| format!("read {}", export.display()))?;
@@ -85,7 +85,7 @@ impl Creation<'_> {
         };
         let created: Result<Created> = self.client.send(Method::POST, "/admin/v1/users", Some(&request)).await;
         if !self.keep_existing(&format!("user {}", user.name), created)? {
-            // An earlier import has created it, or it is another user.
+            // Either an earlier import created this user, or another user has the same name.
             let known: Vec<KeyInfo> = self.client.get(&format!("{path}/keys")).await.unwrap_or_default();
             if !known.iter().any(|known| first.is_some_and(|first| first.access_key == known.access_key)) {
                 return Ok(());
@@ -102,7 +102,7 @@ impl Creation<'_> {
             let key_path = format!("{path}/keys/{}", encode(&key.access_key));
             self.client.send::<Value>(Method::PUT, &key_path, Some(&json!({ "active": false }))).await?;
         }
-        // What denies something comes first: without it, the others would allow more than before.
+        // Policies that deny something come first. Without them, the other policies would allow more than before.
         let denies = |name: &String| self.iam.policies.get(name).is_some_and(|document| document.contains("\"Deny\""));
         let (denying, allowing): (Vec<&String>, Vec<&String>) = user.policies.iter().partition(|name| denies(name));
         for policy in denying {
@@ -121,7 +121,7 @@ impl Creation<'_> {
         Ok(())
     }
 
-    /// Gives a policy to a user or a group. Returns whether it has it.
+    /// Attaches a policy to a user or a group. Returns whether the policy is attached.
     async fn policy(&mut self, of: &str, name: &str) -> bool {
         let iam = self.iam;
         let Some(document) = iam.policies.get(name) else { return true };
@@ -133,8 +133,8 @@ impl Creation<'_> {
         given.is_ok()
     }
 
-    /// Returns whether it was created. A repeated import finds what an earlier one has created, and some names or keys
-    /// are not possible here.
+    /// Returns whether the item was created. A repeated import finds items that an earlier import created, and some
+    /// names or keys are not valid here.
     fn keep_existing<T>(&mut self, what: &str, created: Result<T>) -> Result<bool> {
         match created {
             Ok(_) => Ok(true),

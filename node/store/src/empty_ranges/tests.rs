@@ -1,4 +1,4 @@
-//! Compares scans with a model that has no ranges, and counts what scans pass. In tests a range is recorded behind four
+//! Compares scans with a model that has no ranges, and counts what scans pass. In tests a range is recorded after four
 //! passed rows, and few are kept, so that all of it happens often.
 
 use std::collections::BTreeMap;

@@ -217,7 +217,7 @@ fn an_interrupted_snapshot_installation_keeps_the_old_state() {
     let mut install = store.install(ONE).unwrap();
     install.put(b"new", &vec![b'x'; 3 << 20]).unwrap();
     wait_for_sync(&store).unwrap();
-    // What a crash at this moment would leave on disk.
+    // Copies the files that a crash at this moment would leave on disk.
     for entry in std::fs::read_dir(directory.path()).unwrap() {
         let entry = entry.unwrap();
         std::fs::copy(entry.path(), image.path().join(entry.file_name())).unwrap();

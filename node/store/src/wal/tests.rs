@@ -31,7 +31,7 @@ fn sync(store: &Store) {
     receiver.recv().unwrap().unwrap();
 }
 
-/// How many rows are there; they must be a prefix of those written, each whole.
+/// Counts the rows. They must be a prefix of those written, each whole.
 fn rows_kept(store: &Store) -> u32 {
     let mut count = 0;
     let visit = &mut |key: &[u8], value: &[u8]| {
@@ -81,7 +81,7 @@ fn record_ends(path: &Path, log: &[u8]) -> Vec<u64> {
     let scratch = path.join("scratch");
     let mut ends = Vec::new();
     for length in 0..=log.len() {
-        // Scanning each prefix is quadratic; only those are looked at where a fragment may end.
+        // Scanning each prefix is quadratic; only prefixes at which a fragment may end are checked.
         if length % 7 == 0 || length == log.len() {
             fs::write(&scratch, &log[..length]).unwrap();
             ends.push(scan(&File::open(&scratch).unwrap()).unwrap().end);
@@ -132,7 +132,7 @@ fn a_missing_unsynced_record_before_others_is_a_torn_tail() {
     let directory = tempfile::tempdir().unwrap();
     let path = closed_store(directory.path(), 3, 4);
     let log = fs::read(last_log(&path)).unwrap();
-    let needle = vec![4u8; 900]; // row 4, written by the close alone; row 5 is whole behind it
+    let needle = vec![4u8; 900]; // row 4, written only by the close; row 5 after it is intact
     let at = log.windows(needle.len()).position(|window| window == needle).unwrap();
     let mut torn = log;
     torn[at..at + 500].fill(0);

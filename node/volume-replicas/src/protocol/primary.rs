@@ -1,6 +1,6 @@
 //! The primary of a volume: decides which batches are sent, and what is committed.
 //!
-//! It first starts the session on each secondary. The volume takes appends only if all secondaries and the primary's
+//! It first starts the session on each secondary. The volume accepts appends only if all secondaries and the primary's
 //! own file end at the same offset; everything before that offset is then on all replicas, and so committed. Otherwise
 //! a batch was in flight when the previous session ended, and the volume has to be sealed.
 //!
@@ -119,7 +119,7 @@ impl Primary {
         self.phase == Phase::Open && self.in_flight.len() < WINDOW_BATCHES_MAX && waiting < WINDOW_BYTES_MAX
     }
 
-    /// Whether the volume will never take appends again.
+    /// Whether the volume will never accept appends again.
     pub fn is_ended(&self) -> bool {
         self.phase == Phase::Ended
     }

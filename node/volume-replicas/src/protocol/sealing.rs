@@ -18,7 +18,7 @@ use meridian_types::{Epoch, NodeId, Plant, Planted, Sound};
 /// A replica's response to the fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FenceResponse {
-    /// The epoch is recorded, nothing is in flight, and every byte that the replica ever acknowledged is there.
+    /// The epoch is recorded, nothing is in flight, and every byte that the replica ever acknowledged is present.
     Report { epoch: Epoch, length: u64, committed: u64 },
     /// The replica responded but does not count: its file is missing or incomplete, or it cannot record the epoch.
     Incomplete { reason: String },

@@ -5,7 +5,7 @@
 //! durable, with everything before it.
 //!
 //! Invariants:
-//! - Only the current epoch and session append; a fenced secondary takes nothing, whatever the session
+//! - Only the current epoch and session append; a fenced secondary accepts nothing, whatever the session
 //!   (seal-keeps-acknowledged).
 //! - `committed` is the primary's value, limited to what is durable here (committed-bytes-only).
 //! - At most `WINDOW_BATCHES_MAX` batches are held.
@@ -65,7 +65,7 @@ pub enum Event {
     },
     /// The write in progress is durable.
     Synced,
-    /// The write in progress, or an earlier one, failed: the replica takes nothing more (failed-sync-is-final).
+    /// The write in progress, or an earlier one, failed: the replica accepts nothing more (failed-sync-is-final).
     WriteFailed {
         reason: String,
     },

@@ -1,10 +1,10 @@
 //! Simulates the three cores with crashes, partitions, reordered messages and a wiped disk: bytes that were
 //! acknowledged or read are never lost, and replicas end byte-identical.
 //!
-//! A byte is a number that is written once in the whole run. Disks keep synced bytes, and keep the write in progress by
-//! chance; a replica's committed length may decrease at a crash. Messages are delivered in any order, including those
-//! of earlier processes; the sender of a lost message notices it some time later. `chaos` runs the same cores with
-//! planted bugs to show that these checks find them.
+//! A byte is a number that is written once in the whole run. Disks keep synced bytes, and randomly keep or lose the
+//! write in progress; a replica's committed length may decrease at a crash. Messages are delivered in any order,
+//! including those of earlier processes; the sender of a lost message notices it some time later. `chaos` runs the same
+//! cores with planted bugs to show that these checks find them.
 
 use meridian_types::{Epoch, NodeId};
 

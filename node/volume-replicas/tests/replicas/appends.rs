@@ -104,7 +104,7 @@ async fn one_sync_per_replica_completes_all_waiting_appends_in_order() {
     let first = append(0);
     let stalled = primary.clone();
     tokio::task::spawn_blocking(move || stalled.wait_for_stalled()).await.unwrap();
-    // The stalled sync and a few more succeed: 200 appends do not take a sync each.
+    // The stalled sync and a few more succeed: 200 appends do not need a sync each.
     primary.plan(Fault::Sync, ".data", 8);
     secondary.plan(Fault::Sync, ".data", 8);
     let others: Vec<_> = (1..=200).map(append).collect();

@@ -34,8 +34,8 @@ async fn filled(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// The writer takes another volume at once; then the failed one is sealed, all nodes reconcile, and all replicas are
-/// compared.
+/// The writer switches to another volume at once; then the failed one is sealed, all nodes reconcile, and all replicas
+/// are compared.
 async fn end_well(mut cluster: Cluster, leader: meridian_types::NodeId) {
     let at = *cluster.nodes.keys().next().unwrap();
     if cluster.nodes.len() == 3 {
@@ -234,7 +234,7 @@ async fn a_wiped_secondary_is_ignored_and_receives_a_new_copy() {
     cluster.kill(T).await;
     cluster.wipe(T);
     cluster.boot(T).await;
-    // It is not replaced by an empty file, neither by an append nor by a creation.
+    // The lost replica is not replaced by an empty file, neither by an append nor by a creation.
     assert!(cluster.append(P, 1, 50, 10).await.unwrap_err().take_another());
     let placement = cluster.placement(1);
     assert!(cluster.replicas(P).create(&placement).await.is_err());
@@ -243,7 +243,7 @@ async fn a_wiped_secondary_is_ignored_and_receives_a_new_copy() {
     let decision = cluster.replicas(T).seal(volume(1), epoch, 0).await.unwrap();
     assert!(decision.length >= committed && decision.length > VOLUME_HEADER_SIZE);
     assert_eq!((decision.complete, decision.failed[0].0), (vec![P, S], T));
-    // Alone it can seal nothing.
+    // The node with the lost replica cannot seal the volume alone.
     cluster.kill(P).await;
     cluster.kill(S).await;
     let alone = cluster.replicas(T).seal(volume(1), epoch, 0).await.unwrap_err();

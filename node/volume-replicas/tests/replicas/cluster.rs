@@ -314,7 +314,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that all replicas of all sealed volumes are there, complete and byte-identical, and that every
+    /// Checks that all replicas of all sealed volumes exist, are complete and byte-identical, and that every
     /// acknowledged needle can be read on every node.
     pub async fn check(&self) {
         let placements: Vec<Placement> = self.registry.registry.lock().volumes.values().cloned().collect();

@@ -145,7 +145,7 @@ async fn damaged_and_missing_journals_headers_and_states_are_written_again() {
                 match is_missing {
                     true if ending == "data" => continue,
                     true => disk.remove(&path(ending)).unwrap(),
-                    // The first bytes behind the header; of the small files, the header.
+                    // The first bytes after the header; in the small files, the header itself.
                     false if ["index", "deletes"].contains(&ending) => disk.corrupt(&path(ending), |b| b[70] ^= 1),
                     false => disk.corrupt(&path(ending), |bytes| bytes[5] ^= 1),
                 }

@@ -97,7 +97,7 @@ async fn an_index_rebuild_lists_damage_and_keeps_all_other_needles() {
 #[tokio::test]
 async fn damage_is_listed_even_if_the_journal_lost_its_end() {
     let (disk, clock) = (SimulatedDisk::new(), clock());
-    drop(filled(&disk, &clock, 5).await); // five commits; a power cut then takes the journal's unsynced blocks
+    drop(filled(&disk, &clock, 5).await); // five commits; a power cut then loses the journal's unsynced blocks
     disk.corrupt(&path(1, "index"), |bytes| bytes.truncate(64 + 56));
     flip(&disk, 64 + 2 * SPAN + 50);
     let set = open(&disk, &clock);

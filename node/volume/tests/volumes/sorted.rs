@@ -48,7 +48,7 @@ async fn a_needle_is_found_with_one_more_read_and_a_start_reads_no_needles() {
         let set = open(&disk, &clock);
         assert_eq!(set.read_prefix(fid(1, 4000), 8).await.unwrap().1, 8);
         assert_eq!(disk.pending(), 2, "there were more reads");
-        // The next read of each fails. That of the sorted index costs time, but no needle.
+        // The next read of each file fails. The failed read of the sorted index costs time, but loses no needle.
         disk.open(&path(1, "index")).unwrap().read_at(&mut [0; 8], 0).unwrap_err();
         for key in [0, 1, 4999] {
             assert_reads(&set, 1, key, 8).await;

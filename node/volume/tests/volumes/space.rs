@@ -1,5 +1,5 @@
-//! The space of deleted needles: what is deleted is gone and returned, what is live stays readable, whatever the order
-//! of deletes, seals, holes, copies and power cuts.
+//! The space of deleted needles: deleted needles are gone and their space is freed, and live needles stay readable,
+//! whatever the order of deletes, seals, holes, copies and power cuts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::setup::{
 
 const BLOCK: u64 = 4096;
 
-/// Returns everything that can be returned; the result is the number of bytes.
+/// Frees all space that can be freed. Returns the number of bytes.
 async fn punch(set: &VolumeSet, counter: u32) -> Result<u64, VolumeError> {
     let mut holes = set.punch_holes(volume(counter)).await?;
     let mut total = 0;
@@ -24,7 +24,7 @@ async fn punch(set: &VolumeSet, counter: u32) -> Result<u64, VolumeError> {
     Ok(total)
 }
 
-/// Copies the live needles together.
+/// Packs the live needles.
 async fn pack(set: &VolumeSet, counter: u32) -> Result<(), VolumeError> {
     let mut packing = set.pack(volume(counter)).await?;
     while let Some((next, _)) = packing.step(100_000).await? {
@@ -43,7 +43,7 @@ async fn follow(from: &VolumeSet, to: &VolumeSet, piece: usize) {
         match to.mirror_append(volume(1), GENERATION, offset, bytes).await {
             Ok(end) if end > offset => (offset, attempts) = (end, 0),
             Ok(_) => piece = NEEDLE_SPAN_MAX as usize,
-            // It continued with a needle that is half gone; the next read starts there, with a gap.
+            // The copy continued at a partly freed needle. The next read starts there, with a gap.
             Err(VolumeError::CorruptNeedle { .. }) => {
                 attempts += 1;
                 offset = to.state(volume(1)).unwrap().committed;
@@ -379,7 +379,7 @@ async fn a_damaged_needle_that_was_deleted_elsewhere_is_repaired_as_deleted() {
     assert_eq!(copy.state(volume(1)).unwrap().damaged, []);
     assert!(matches!(copy.read(fid(1, 1), 0..1).await, Err(VolumeError::NoSuchNeedle(_))));
     for key in [2, 3] {
-        assert_reads(&copy, 1, key, 100_000).await; // its own deletes say what else is gone
+        assert_reads(&copy, 1, key, 100_000).await; // its own deletes list the other deleted needles
     }
 }
 

@@ -26,14 +26,14 @@ fn start(group: &mut Group, reason: CopyReason) -> CopyRow {
     copied(group.apply(&Command::StartCopy { reason, began: BEGAN, again: false })).0.unwrap()
 }
 
-/// The part behind `after`, as a source gives it.
+/// The part after the key `after`, as a source returns it.
 fn part(source: &Group, after: &Bytes, size_max: usize) -> CopiedPart {
     let (rows, through) = queries::copied_rows(&source.kv, after, size_max).unwrap();
     let logs = queries::copied_logs(&source.kv, source.machine.datacenter).unwrap();
     CopiedPart { began: BEGAN, after: after.clone(), through, rows, logs }
 }
 
-/// Merges one part and returns how far the copy is.
+/// Merges one part and returns the progress of the copy.
 fn merge_part(group: &mut Group, source: &Group, size_max: usize) -> CopyRow {
     let after = queries::copy_row(&group.kv).unwrap().unwrap().after;
     let (row, refusal) = copied(group.apply(&Command::Adopt(Box::new(part(source, &after, size_max)))));
@@ -96,7 +96,7 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     let last = OriginCursor::from(c.cursor(2).position);
     assert_eq!(queries::entry_stamp_at(&c.kv, dc(2), last), queries::entry_stamp_at(&b.kv, dc(2), last));
 
-    // Both go on, and the new one accepts writes except where the home is elsewhere.
+    // Both datacenters continue, and the new one accepts writes except where the home is elsewhere.
     b.apply(&Command::Settle { bucket: BUCKET, attempt: attempt(1, 5), home: home(10, 1, None) });
     assert_eq!(c.propose(put("d", 9)), Outcome::HomeElsewhere { home: dc(2) });
     c.apply(&Command::Settle { bucket: BUCKET, attempt: attempt(1, 5), home: home(10, 1, None) });
@@ -105,7 +105,7 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     c.pull(&b);
     b.pull(&c);
     assert_eq!(visible(&c), visible(&b));
-    // What is counted here agrees with the rows.
+    // The usage counts agree with the rows.
     c.apply(&Command::CountUsage { rows_max: 1000 });
     assert_eq!(queries::miscounted(&c.kv).unwrap(), None);
     assert!(queries::bucket_usage(&c.kv, BUCKET).unwrap().objects != Stored::default());
@@ -118,7 +118,7 @@ fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
         a.propose(put(name, number as u64));
     }
     b.pull(&a);
-    // b is away. Both go on, and both cut their logs.
+    // b is unreachable. Both datacenters continue, and both cut their logs.
     a.propose(delete("a"));
     a.propose(put("b", 5));
     b.propose(delete("c"));
@@ -142,7 +142,7 @@ fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
     a.pull(&b);
     assert_eq!(visible(&a), visible(&b));
     assert!(a.object("a").is_none() && a.object("c").is_none() && a.object("d").is_some() && a.object("x").is_some());
-    // Once everybody has them, the tombstones go on both sides.
+    // Once all members have the tombstones, they are removed on both sides.
     for group in [&mut a, &mut b] {
         settle(group, Timestamp::MAX);
         let left = (group.rows_of(b'T').len(), queries::state(&group.kv).unwrap().tombstones);
@@ -161,7 +161,7 @@ fn a_copy_continues_with_another_view_and_the_cursors_move_to_the_lowest() {
     let early = b.clone();
     start(&mut c, CopyReason::Joining);
     merge_part(&mut c, &early, 1);
-    // The source restarts, and goes on.
+    // The source restarts and continues.
     a.propose(delete("a"));
     a.propose(put("b", 9));
     b.pull(&a);
@@ -181,7 +181,7 @@ fn a_tombstone_stays_while_an_older_view_is_merged() {
     let view = a.clone();
     start(&mut c, CopyReason::AwayTooLong);
     merge_part(&mut c, &view, 1);
-    // The log goes on meanwhile, and everybody has the delete.
+    // The log grows in the meantime, and all members have the delete.
     a.propose(delete("c"));
     c.pull(&a);
     settle(&mut c, Timestamp::MAX);
@@ -228,7 +228,7 @@ fn a_lost_datacenter_gets_the_end_of_its_own_log_back() {
     while !merge_part(&mut new, &b, 300).has_all_rows() {}
     new.apply(&Command::EndCopyPhase { began: BEGAN, phase: CopyPhase::Rows });
     assert_eq!(new.head_of(dc(1)).position, b.cursor(1).position);
-    // The other one has more.
+    // The other datacenter has more entries.
     new.pull_own(&c);
     new.apply(&Command::EndCopyPhase { began: BEGAN, phase: CopyPhase::Logs });
     assert_eq!(new.head_of(dc(1)).position, c.cursor(1).position);
@@ -325,7 +325,7 @@ fn the_catalog_is_copied_with_users_and_earlier_buckets() {
     assert_eq!(copied(refused).0.unwrap().phase, CopyPhase::Done);
 }
 
-/// A step of two datacenters: who acts, and how.
+/// A step of two datacenters: which one acts, and how.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Put(usize, &'static str),
@@ -370,14 +370,14 @@ fn act(groups: &mut [Group; 2], number: u64, step: Step) {
     }
 }
 
-/// Takes everything of the other one: by its log, or by a copy if that begins too late.
+/// Fetches all changes of the other datacenter from its log, or by a copy if the log no longer reaches back far enough.
 fn pull_or_copy(groups: &mut [Group; 2], by: usize) {
     let (first, second) = groups.split_at_mut(1);
     let (to, from) = if by == 0 { (&mut first[0], &second[0]) } else { (&mut second[0], &first[0]) };
     let origin: DatacenterId = from.machine.datacenter;
     let cursor = to.cursor(origin.get());
     if cursor.position.sequence.next() < queries::oldest_kept(&from.kv, origin).unwrap() {
-        // Each copy of a run needs a later beginning than the one before.
+        // Each copy in a run needs a later start time than the previous one.
         let began = queries::copy_row(&to.kv).unwrap().map_or(BEGAN, |row| row.began.next());
         copy_at(to, from, began);
     }

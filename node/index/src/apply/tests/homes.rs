@@ -1,4 +1,4 @@
-//! Homes: which datacenter's partitions take a bucket's mutations (home-takes-all-writes), and moves under a write
+//! Homes: which datacenter's partitions accept a bucket's mutations (home-takes-all-writes), and moves under a write
 //! freeze (freeze-bucket-everywhere).
 
 use meridian_types::{BucketId, BucketName};
@@ -44,7 +44,7 @@ fn only_the_home_accepts_mutations() {
     // The home's writes are applied everywhere, because they have already happened.
     a.pull(&b);
     assert!(a.object("k").is_some());
-    // Without a home, both take mutations again.
+    // Without a home, both datacenters accept mutations again.
     for group in [&mut a, &mut b] {
         settle(group, attempt(1, 2), home(6, 2, None));
         assert_eq!(takes(group), Ok(()));

@@ -1,4 +1,4 @@
-//! Imports beside the writes of clients.
+//! Imports that run concurrently with the writes of clients.
 
 use crate::rows::imported_place;
 use crate::testing::{BUCKET, Group, annotate, body, delete_in, key, put_in, time};

@@ -251,7 +251,7 @@ fn a_mark_stays_until_every_datacenter_knows_of_the_move() {
     old.apply(&Command::RaiseHorizon { to: behind });
     assert_eq!(drop_reclaimed(&mut old), 1);
     forget_settled(&mut old, version.timestamp);
-    // The other one changes the old version, whose row returns to the queue.
+    // The other datacenter changes the old version, whose row returns to the queue.
     other.propose(annotate("a", None, Change::Tags(vec![("k".to_owned(), "v".to_owned())])));
     old.pull(&other);
     assert_eq!((old.object("a"), dead_chunks(&mut old)), (None, 0));
@@ -279,7 +279,7 @@ fn a_mark_stays_while_the_old_version_is_queued_under_a_later_write() {
     assert!(b"MN".iter().all(|letter| other.rows_of(*letter).is_empty()));
 }
 
-/// Renames `a`, which is written if it is not there. Returns its version.
+/// Renames `a`, and writes it first if it does not exist. Returns its version.
 fn rename(old: &mut Group) -> Stamp {
     if old.object("a").is_none() {
         old.propose(put("a", 1));

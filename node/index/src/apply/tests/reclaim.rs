@@ -1,4 +1,4 @@
-//! What is removed once every member has it: rows of the reclaim queue, log entries. And where tombstones are.
+//! The removal of reclaim queue rows and log entries once every member has them, and the location of tombstones.
 
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, Sequence};
@@ -152,7 +152,7 @@ fn tombstones_move_out_of_the_way_of_listings() {
     for name in ["early", "late", "again"] {
         assert!(group.row(name).is_some_and(|row| row.kind == VersionKind::Tombstone), "{name}");
     }
-    // An object replaces a tombstone in either place, and a tombstone one in the other place.
+    // An object replaces a tombstone in either location, and a tombstone replaces a tombstone in the other location.
     group.propose(delete("early"));
     group.propose(put("again", 2));
     assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (1, 2));
@@ -172,7 +172,7 @@ fn tombstones_move_out_of_the_way_of_listings() {
     assert_eq!(group.rows_of(b'o').len(), 1);
 }
 
-/// horizon-before-sweep: needles behind it that no row refers to are deleted, so none may be referred to later.
+/// horizon-before-sweep: unreferenced needles older than the horizon are deleted, so no later row may refer to one.
 #[test]
 fn new_rows_refer_to_no_needle_behind_the_horizon() {
     let mut group = Group::new(1);

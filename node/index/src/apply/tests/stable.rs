@@ -39,7 +39,8 @@ fn tombstones_are_removed_when_settled_not_when_only_stable() {
     );
 }
 
-/// A comparison with another datacenter replaces it later. If the command failed, the partition would stop for ever.
+/// A comparison with another datacenter replaces the damaged row later. If the command failed, the partition would stop
+/// for ever.
 #[test]
 fn a_damaged_row_stays_and_others_are_released() {
     let mut group = Group::new(1);

@@ -74,7 +74,7 @@ fn a_deleted_version_is_removed_and_its_chunks_are_queued() {
 
 #[test]
 fn imported_versions_keep_their_time_and_id_in_every_datacenter() {
-    const MODIFIED_MS: u64 = 1_500_000_000_123; // before the first stamp that there can be
+    const MODIFIED_MS: u64 = 1_500_000_000_123; // before the earliest possible stamp
     let (mut one, mut two) = (Group::new(1), Group::new(2));
     let import = |number, id: &str, has_body: bool| Operation::Import {
         bucket: BUCKET,

@@ -195,7 +195,7 @@ pub struct Elsewhere {
     pub appends: RwLock<()>,
     /// The number of calls of `before_append` so far.
     pub appends_awaited: AtomicUsize,
-    /// What the others have of this datacenter's writes.
+    /// Which of this datacenter's writes the other datacenters have.
     pub copies: Mutex<Vec<KnownCopy>>,
     pub budget_events: Mutex<Vec<BudgetEvent>>,
 }
@@ -338,7 +338,7 @@ pub async fn collect(mut body: ByteStream) -> Result<Vec<u8>, StreamError> {
     Ok(data)
 }
 
-/// Bytes that differ everywhere, so that a chunk in the wrong place shows.
+/// Bytes that differ everywhere, so that a chunk in the wrong place is detected.
 pub fn pattern(size: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut data = Vec::with_capacity(size + 8);

@@ -1,9 +1,10 @@
-//! A member that is far behind gets the state over a link that is slow and breaks, while the group goes on.
+//! A member that is far behind gets the state over a link that is slow and breaks, while the group keeps running.
 
 use super::*;
 
 const BYTES_PER_S: u64 = 4 << 20;
-/// The link breaks whenever it has carried so much: some parts of a copy, and less than a third of the state.
+/// The link breaks whenever it has carried this many bytes: several parts of a copy, and less than a third of the
+/// state.
 const BREAKS_AFTER_BYTES: u64 = 4 << 20;
 const LARGE_COMMANDS: u32 = 70;
 const LARGE_COMMAND_BYTES: usize = 200_000;

@@ -1,4 +1,4 @@
-//! The members of a group change while 16 writers go on.
+//! The members of a group change while 16 writers keep writing.
 
 use openraft::{ChangeMembers, EntryPayload};
 
@@ -31,7 +31,7 @@ impl Writers {
         self.groups.lock().clear();
         cluster.applied_everywhere().await;
         for (node, member) in &cluster.nodes {
-            // One that was tried again may be there twice: the first one counts.
+            // A command that was retried may appear twice: the first occurrence counts.
             let found = journal(&member.group.view()).into_iter().enumerate().rev();
             let found: HashMap<Bytes, usize> = found.map(|(place, command)| (command, place)).collect();
             for commands in &acknowledged {
@@ -73,7 +73,7 @@ impl Cluster {
         writers.groups.lock().insert(node, self.group(node));
     }
 
-    /// The node is gone with its disk.
+    /// Removes the node and its disk permanently.
     async fn lose_node(&mut self, node: u32, writers: &Writers) {
         writers.groups.lock().remove(&node);
         self.stop_node(node).await;
@@ -81,7 +81,7 @@ impl Cluster {
         std::fs::remove_dir_all(self.path(node)).unwrap();
     }
 
-    /// Gives all nodes the members.
+    /// Sets the target members on all nodes.
     fn plan(&self, wanted: &GroupMembers) {
         self.nodes.values().for_each(|member| member.group.change_members(wanted.clone()));
     }
@@ -164,7 +164,7 @@ async fn a_group_grows_from_one_node_to_five_and_shrinks_to_three_others() {
         cluster.plan(&wanted);
         cluster.reached(&wanted).await;
     }
-    // Its leader is among those that leave.
+    // The group's leader is among the nodes that leave.
     serving(&cluster.group(1)).await;
     let wanted = voters(3..=5);
     cluster.plan(&wanted);

@@ -1,4 +1,4 @@
-//! The lead of a group goes where it belongs: away from a node that stops, and back to the first voter.
+//! Leadership moves away from a node that stops, and back to the first voter.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ async fn a_node_that_stops_gives_its_lead_away_without_an_election_timeout() {
     cluster.stop().await;
 }
 
-/// Three nodes whose home is the third, which was away: another one leads, and the home has just caught up. Returns who
-/// leads.
+/// Three nodes whose home is the third node, which was down. Another node leads, and the home has just caught up.
+/// Returns the leader.
 async fn led_away_from_home() -> (Cluster, u32) {
     let at_home = || GroupMembers::new(members(1..=3), NodeId(3));
     let mut cluster = Cluster::empty();
@@ -47,7 +47,7 @@ async fn a_node_that_stops_gives_its_lead_to_the_home() {
     let (cluster, leader) = led_away_from_home().await;
     let (host, leadership) = (cluster.nodes[&leader].host.clone(), cluster.group(leader).leadership());
     host.hand_over().await;
-    // Sooner than the home would have been given it anyway, and not to the smaller id.
+    // The home gets the leadership earlier than it otherwise would, and is preferred over the smaller id.
     assert_eq!(leadership.borrow().leader, Some(NodeId(3)));
     cluster.propose(Bytes::from_static(b"after")).await;
     cluster.stop().await;
@@ -57,7 +57,7 @@ async fn a_node_that_stops_gives_its_lead_to_the_home() {
 async fn a_lead_that_the_chosen_one_does_not_take_goes_to_the_next() {
     let (cluster, leader) = led_away_from_home().await;
     let (host, leadership) = (cluster.nodes[&leader].host.clone(), cluster.group(leader).leadership());
-    cluster.addresses.0.lock().remove(&NodeId(3)); // nothing reaches it any more, and it was heard of a moment ago
+    cluster.addresses.0.lock().remove(&NodeId(3)); // it is unreachable now, but has responded recently
     let begun = std::time::Instant::now();
     host.hand_over().await;
     assert_eq!(leadership.borrow().leader, Some(NodeId(3 - leader)));
@@ -80,7 +80,7 @@ async fn the_first_voter_gets_the_lead_back_once_it_keeps_up() {
     let back = cluster.group(1);
     timeout(TIMEOUT + Duration::from_secs(10), serving(&back)).await.unwrap();
     assert_eq!(journal(&back.view()).len(), 51);
-    // And it stays: nothing moves a lead that is where it belongs.
+    // The leadership does not move again once the home has it.
     let term = back.leadership().borrow().term;
     for command in commands(50..100) {
         cluster.propose(command).await;

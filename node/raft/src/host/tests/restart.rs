@@ -1,4 +1,4 @@
-//! A group that has lost its majority for good goes on from the one replica that is left.
+//! A group that has permanently lost its majority continues from its one remaining replica.
 
 use super::*;
 use crate::StoppedReplica;

@@ -5,7 +5,7 @@ use crate::{GroupMembers, ReadView};
 
 type Rows = Vec<(Vec<u8>, Bytes)>;
 
-/// What a scan shows that skips ahead after each seventh row.
+/// The result of a scan that skips ahead after every seventh row.
 fn skipping(view: &dyn KvRead, reverse: bool) -> Rows {
     let mut rows = Rows::new();
     let mut visit = |key: &[u8], value: &[u8]| {
@@ -55,7 +55,7 @@ async fn a_node_without_a_replica_reads_what_the_leader_has() {
     assert_eq!(count_in(&view), 1500);
     assert_eq!(view.get(b"nothing").unwrap(), None);
 
-    // It is a state of one moment.
+    // The view is a snapshot of one point in time.
     propose(&leader, "later").await.unwrap();
     assert_eq!((count_in(&view), count_in(&route.read(TIMEOUT).await.unwrap())), (1500, 1501));
 
@@ -78,7 +78,7 @@ async fn every_replica_reads_what_was_acknowledged_before() {
     let routes: Vec<_> = (1..=3).map(route).collect();
     for round in 1..=50 {
         propose(&cluster.group(leader), format!("round {round}")).await.unwrap();
-        // Many at once share a question to the leader.
+        // Concurrent reads share one request to the leader.
         let reads = routes.iter().flat_map(|route| (0..4).map(move |_| route.read(TIMEOUT)));
         for view in futures::future::join_all(reads).await {
             assert!(count_in(&view.unwrap()) >= round);
@@ -104,7 +104,7 @@ async fn a_learner_is_let_in_and_follows_without_a_vote() {
     assert_eq!(all(&route.read(TIMEOUT).await.unwrap()), commands(0..20));
     drop(route);
 
-    // Its loss stops nobody, and after its return it has what it missed.
+    // The loss of this node stops no other node. After its return it catches up.
     cluster.stop_node(2).await;
     for command in commands(20..40) {
         cluster.propose(command).await;
@@ -123,7 +123,7 @@ async fn a_group_of_one_reads_what_was_acknowledged_before_and_nothing_once_it_h
     for round in 0..3u64 {
         let (host, group) = alone(directory.path()).await;
         let route = host.route(GROUP, members([1]).into(), Some(group.clone()));
-        // From the first moment in which it serves, also what the last run wrote.
+        // As soon as the node serves, reads also see the writes of the previous run.
         assert_eq!(count_in(&route.read(TIMEOUT).await.unwrap()), round * 200);
         let writers = (0..4).map(|writer| {
             let (group, route) = (group.clone(), route.clone());
@@ -135,7 +135,7 @@ async fn a_group_of_one_reads_what_was_acknowledged_before_and_nothing_once_it_h
             }
         });
         futures::future::join_all(writers).await;
-        // A state machine that refuses stops the group: what it holds is no reply any more.
+        // A state machine error stops the group, and its state is no longer served.
         if round == 2 {
             let _ = propose(&group, POISON).await;
             timeout(TIMEOUT, group.leadership().wait_for(|leadership| !leadership.serving)).await.unwrap().unwrap();

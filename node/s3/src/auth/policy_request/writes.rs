@@ -81,7 +81,7 @@ impl PolicyRequest<'_> {
         self.add_remaining_days(until, context);
     }
 
-    /// A day counts from its beginning, so a lock for ten days has ten, however long the request took.
+    /// Days are rounded up, so a lock for ten days has ten remaining days, however long the request took.
     fn add_remaining_days(&self, until: Option<&dto::Timestamp>, context: &mut Context) {
         if let Some(until) = until {
             let days = unix_ms(until).saturating_sub(self.now_unix_ms).div_ceil(DAY_MS);

@@ -47,7 +47,7 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
         let (header, value) = match name.as_str() {
             "acl" => ("x-amz-acl", value.clone()),
             "tagging" => ("x-amz-tagging", tagging_text(&tags_of(value)?)),
-            "x-amz-tagging" => continue, // no field of a form
+            "x-amz-tagging" => continue, // not a form field
             name if SIGNING.contains(&name) || !name.starts_with("x-amz-") => continue,
             name => (name, value.clone()),
         };
@@ -61,7 +61,7 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
 /// # Errors
 /// Those of a PUT's headers; `MalformedXML` for tags.
 pub(super) fn attributes(form: &Form) -> S3Result<Attributes> {
-    // GET returns them as headers.
+    // GET returns these fields as headers, so they must be valid header values.
     let is_odd = |(name, value): &&(String, String)| {
         SYSTEM.contains(&name.as_str()) && HeaderValue::from_bytes(value.as_bytes()).is_err()
     };

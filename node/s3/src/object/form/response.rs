@@ -14,7 +14,7 @@ use crate::protocol::version_ids::written_version;
 use crate::protocol::wire_values::url_encode;
 use crate::protocol::xml::Document;
 
-/// The stored object and its place.
+/// The stored object and its location.
 pub(super) struct Stored<'a> {
     pub outcome: &'a PutOutcome,
     pub bucket: &'a str,
@@ -65,7 +65,7 @@ pub(super) fn form_response(
     Ok(response)
 }
 
-/// S3 ignores other texts.
+/// S3 ignores a redirect target that is not a URL.
 fn is_url(text: &str) -> bool {
     let uri = text.parse::<Uri>().ok();
     uri.is_some_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some())

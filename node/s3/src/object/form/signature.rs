@@ -16,7 +16,7 @@ use crate::protocol::errors::{error, invalid_argument, mechanism_not_offered};
 use crate::protocol::principal::Principal;
 use crate::protocol::signature_fields::TOKEN_HEADER;
 
-/// Of Signature Version 2.
+/// The form fields of Signature Version 2.
 const FIELDS_V2: [&str; 3] = ["policy", "signature", "awsaccesskeyid"];
 const FIELDS: [&str; 5] = ["policy", "x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-date"];
 
