@@ -1,5 +1,6 @@
-//! The blob lane: reports of volumes, ranges of mirrors, and the shipped `DataWatermark` that receives both; the
-//! simulation's counterpart of the lane in `node/replication`. It runs on the first node of each datacenter.
+//! The blob lane polls the volume reports of other datacenters, fetches byte ranges for mirrors, and passes both to the
+//! production `DataWatermark`. It is the simulation's counterpart of the lane in `node/replication`. It runs on the
+//! first node of each datacenter.
 //!
 //! Invariants: a mirror reports only synced bytes (except parked ranges); after a restart
 //! the watermark starts at its last committed value and learns everything else again (closed-before-watermark).
@@ -67,7 +68,7 @@ impl World {
             let mirror = subject.mirrors.entry(volume.volume).or_default();
             mirror.target = mirror.target.max(volume.committed);
             for range in &mirror.parked {
-                lane.watermark.park(volume.volume, GENERATION, range.clone()); // before the bytes after it are counted
+                lane.watermark.park(volume.volume, GENERATION, range.clone()); // before `have` moves past the range
             }
             lane.watermark.have(volume.volume, GENERATION, mirror.have);
         }

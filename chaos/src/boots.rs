@@ -1,5 +1,5 @@
-//! Disks that are replaced, and nodes that boot in any order: the shipped rule for which nodes confirm a boot
-//! (`meridian_topology::awaited_confirmations`) over a model of one raft group.
+//! Simulates one raft group in which disks are replaced and nodes boot in any order. It tests the production rule for
+//! which nodes must confirm a boot (`meridian_topology::awaited_confirmations`).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. Logs are compared as in
 //! raft, by their last term and their length. A node's registration is a log entry too.
@@ -33,7 +33,7 @@ struct Node {
     alive: bool,
     /// Other nodes have confirmed this boot, so the node votes.
     votes: bool,
-    /// The node's disk was lost, and other nodes remember the node.
+    /// The node may not start again: its disk was lost, and other nodes still have its registration.
     refused: bool,
 }
 
@@ -94,7 +94,7 @@ impl Group {
         Ok(())
     }
 
-    /// A node queries the others for its last boot that they know of. Some responses are lost.
+    /// A booting node asks the other nodes whether they remember an earlier boot of it. Some responses are lost.
     fn boot(&mut self, own: NodeId, ids: &BTreeSet<NodeId>, rng: &mut Rng, plant: Sown) {
         let responds = |id: &NodeId, node: &Node, rng: &mut Rng| *id != own && node.alive && !rng.chance(100);
         let responded: Vec<_> = self.nodes.iter().filter(|(id, node)| responds(id, node, rng)).collect();
@@ -126,7 +126,7 @@ impl Group {
         tally.add("C2 confirmed disks hold all that was acknowledged", 1);
         for write in &self.acknowledged {
             if !log.iter().any(|(_, command)| *command == Command::Write(*write)) {
-                let what = format!("write {write} was acknowledged, and node {leader} leads {voters:?} without it");
+                let what = format!("write {write} was acknowledged, but node {leader} leads {voters:?} without it");
                 return Err(Violation::new("C2", what));
             }
         }

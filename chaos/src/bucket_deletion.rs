@@ -1,14 +1,14 @@
-//! Deletion of a bucket in two phases (freeze-bucket-everywhere), and a bucket that all datacenters repeatedly create,
-//! write to and delete (bucket-id-from-name, fault 43); the simulation's counterpart of `bucket_delete` in
+//! Two-phase deletion of a bucket (freeze-bucket-everywhere). All datacenters repeatedly create, write to and delete
+//! one bucket (bucket-id-from-name, fault 43). This is the simulation's counterpart of `bucket_delete` in
 //! `node/object`.
 //!
 //! The oracle treats each incarnation of the bucket as a separate bucket, because each has its own id. The coordinator
-//! runs on the driver of its datacenter: if that crashes, the deletion ends and leaves write freezes behind
+//! runs on the `DRIVER` node of its datacenter. If that node crashes, the deletion ends and leaves write freezes behind
 //! (`left_write_freezes`).
 //!
-//! Invariants: the catalog's write freeze is committed before any other is requested, and raised once; a deletion is
-//! proposed only when every member has committed its write freeze, is empty, and its log up to the write freeze is
-//! applied here.
+//! Invariants: the catalog's write freeze is committed before any other is requested, and raised once. A deletion is
+//! proposed only when every member has committed its write freeze, no member has an object in the bucket, and each
+//! member's log up to the write freeze is applied here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,8 @@ use crate::workload::{Kind, State};
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS, Violation};
 
-/// The first of the bucket's incarnations among the world's buckets, its name, and the maximum number of incarnations.
+/// The repeatedly deleted bucket: the index of its first incarnation in `World::buckets`, its name, and the maximum
+/// number of incarnations.
 pub const MORTAL: usize = 2;
 pub const MORTAL_NAME: &str = "gamma";
 pub const INCARNATIONS: u32 = 12;
@@ -160,7 +161,7 @@ impl World {
         Ok(())
     }
 
-    /// The attempt of an operation whose coordinator is alive.
+    /// The write freeze attempt of a deletion or move, while its coordinator is alive.
     pub fn attempt_of(&self, operation_index: usize) -> Option<WriteFreezeAttempt> {
         let mut found = self.deletions.values().filter(|deletion| deletion.operation_index == operation_index);
         found.next().map(|deletion| deletion.attempt)
@@ -238,8 +239,8 @@ impl World {
                 }
             }
         }
-        // Members that still have objects will apply their deletion, and a new home will apply the others' writes:
-        // request their reports again.
+        // Request a new report from each member that lags. It may not have applied the deletes of its objects yet or,
+        // as the new home, the writes of the other members.
         let (partitions, is_careless) = (self.partitions, self.has_bug(ShellMistake::HomeMovesUnprepared));
         let Some(deletion) = self.deletions.get_mut(&call) else { return Ok(()) };
         let lagging: Vec<usize> = match home {
@@ -273,7 +274,7 @@ impl World {
         Ok(())
     }
 
-    /// The operation behind a deletion or a move has ended, and with it its attempt, whatever the outcome.
+    /// Ends the write freeze attempt of a deletion or move whose client operation has ended, whatever the outcome.
     pub fn deletion_ended(&mut self, operation_index: usize) {
         let found = self.deletions.iter().find(|(_, deletion)| deletion.operation_index == operation_index);
         let Some(call) = found.map(|(call, _)| *call) else { return };

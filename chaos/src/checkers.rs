@@ -1,4 +1,4 @@
-//! The checks at every step: each commit against the oracle, each stamp against true time, each page against the rows.
+//! The checks that run at every step. Commits and LIST results are compared with the oracle, and stamps with true time.
 //!
 //! Invariant: the expected state comes from the oracle and from the requests, never from the state that is checked.
 
@@ -19,8 +19,8 @@ use crate::workload::etag_of;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// How far a stamp may be ahead of the furthest accepted clock: a jump within the limit, the persisted bound of half
-/// the limit, and peers that agree within the limit.
+/// How far a stamp may be ahead of the furthest accepted clock. It is the sum of a tolerated clock jump (the skew
+/// limit), the lead of the persisted bound (half the limit), and the tolerated difference to peers (the limit).
 const STAMP_AHEAD_MS_MAX: i64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT as i64 + CLOCK_SKEW_MS_MAX_DEFAULT as i64 / 2;
 
 impl World {
@@ -42,7 +42,7 @@ impl World {
         self.tally.add("C11 remote stamp within the skew", 1);
         let ahead_ms = last.timestamp.ms_since(wall);
         if ahead_ms > CLOCK_SKEW_MS_MAX_DEFAULT {
-            return Err(Violation::new("C11", format!("{last} is merged {ahead_ms} ms ahead of the clock there")));
+            return Err(Violation::new("C11", format!("{last} is merged {ahead_ms} ms ahead of the receiver's clock")));
         }
         Ok(())
     }
@@ -52,7 +52,7 @@ impl World {
         let state = self.state(place)?;
         let expected = self.oracle.datacenters[place.datacenter].groups[place.group].own_count + 1;
         if state.next != Sequence(expected) {
-            return Err(Violation::new("C2", format!("{place:?} has {state:?}, expected next is {expected}")));
+            return Err(Violation::new("C2", format!("{place:?} has {state:?}, expected next = {expected}")));
         }
         Ok(())
     }
@@ -66,7 +66,7 @@ impl World {
             if let Some(tombstone) = model.tombstones.get(key) {
                 self.tally.add("C4 nothing below a seen tombstone", 1);
                 if let Some(back) = shown.as_ref().filter(|row| row.kind.is_visible() && row.stamp <= *tombstone) {
-                    let what = format!("{} of {key:?} is back in {datacenter} behind {tombstone}", back.stamp);
+                    let what = format!("{} of {key:?} reappeared in {datacenter} after delete {tombstone}", back.stamp);
                     return Err(Violation::new("C4", what));
                 }
             }
@@ -85,7 +85,7 @@ impl World {
                 (Some(_), None) => false,
             };
             if !is_right {
-                let what = format!("datacenter {datacenter} shows {shown:?} of {key:?}, expected is {expected:?}");
+                let what = format!("datacenter {datacenter} shows {shown:?} of {key:?}, expected {expected:?}");
                 return Err(Violation::new("C2", what));
             }
         }
@@ -100,11 +100,11 @@ impl World {
         let write = self.oracle.visible(place.datacenter, key).cloned();
         let visible = write.as_ref().and_then(|write| write.etag.clone());
         let unexpected = |expected: &str| {
-            let what = format!("{:?} got {outcome:?}, expected was {expected}", request.operation);
+            let what = format!("{:?} got {outcome:?}, expected {expected}", request.operation);
             Err(Violation::new("C2 (conditions)", what))
         };
         if stamp.timestamp <= request.seen {
-            let what = format!("{stamp} is not above its chunks' {}", request.seen);
+            let what = format!("{stamp} is not above its chunks' stamp {}", request.seen);
             return Err(Violation::new("C11 (closed-before-watermark)", what));
         }
         // A write freeze or a home in another datacenter refuses the operation before any condition is evaluated.
@@ -123,7 +123,7 @@ impl World {
                 Condition::None => true,
                 Condition::Absent => visible.is_none(),
                 Condition::Etag(wanted) => visible.as_ref().is_some_and(|etag| wanted == "*" || wanted == etag),
-                Condition::Matches(_) => return unexpected("no condition that the workload does not make"),
+                Condition::Matches(_) => return unexpected("only conditions that the workload generates"),
             };
             if matches!(request.operation, IndexOperation::Delete { .. }) && visible.is_none() {
                 // A conditional delete of a missing key succeeds and changes nothing.
@@ -171,7 +171,7 @@ impl World {
             | (IndexOperation::CreateUpload { .. }, Outcome::UploadCreated)
             | (IndexOperation::PutPart { .. }, Outcome::PartStored)
             | (IndexOperation::AbortUpload { .. }, Outcome::Aborted) => return Ok(()),
-            _ => return unexpected(&format!("a change stamped {stamp}, with {visible:?} there")),
+            _ => return unexpected(&format!("a change stamped {stamp}, over the existing object {visible:?}")),
         };
         if place.group != self.partitions {
             self.check_home(place.datacenter, key, stamp)?;
@@ -214,7 +214,7 @@ impl World {
         }
         let expected: Vec<_> = expected.into_iter().collect();
         if listed != expected {
-            let what = format!("datacenter {datacenter} lists {listed:?} under {prefix:?}, expected is {expected:?}");
+            let what = format!("datacenter {datacenter} lists {listed:?} under {prefix:?}, expected {expected:?}");
             return Err(Violation::new("C7", what));
         }
         Ok(())

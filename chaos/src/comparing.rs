@@ -1,8 +1,8 @@
 //! Datacenters compare their rows while they are written to, cut off and restarted. The reply to a request arrives
-//! later, when both states have changed. All rows are sound, so no comparison may ever report a difference.
+//! later, when both states have changed. No row is ever corrupted, so no comparison may ever report a difference.
 //!
-//! Invariant: a comparison changes nothing. Without full sync, restored disks do differ, so runs with a restore are
-//! skipped.
+//! Invariant: a comparison changes nothing. Runs that restore a disk are skipped: `World` makes no full copy, so a
+//! restored datacenter really does differ.
 
 use meridian_index::kv::MemoryKv;
 use meridian_index::{Comparison, ComparisonRequest, CopyPhase, Difference, queries, respond_to_comparison};
@@ -71,7 +71,7 @@ impl World {
         Comparing { here, there, group, comparison: Comparison::new(machine, self.plant()), sent: None }
     }
 
-    /// Like the service of a node, this leaves out partitions that are being copied.
+    /// Like the production service, this skips partitions during a full copy.
     fn can_compare(&self, comparing: &Comparing) -> Checked<bool> {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
         for datacenter in [comparing.here, comparing.there].map(|one| &self.datacenters[one]) {
@@ -104,7 +104,7 @@ impl World {
             None => Ok(()),
             Some(Difference { row, right, .. }) => {
                 let row = row.escape_ascii();
-                let what = format!("{here} and {there} differ in group {group}, row {row}; right is {right:?}");
+                let what = format!("{here} and {there} differ in group {group}, row {row}; correct side: {right:?}");
                 Err(Violation::new("C3", what))
             }
         }

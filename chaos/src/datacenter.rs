@@ -47,7 +47,7 @@ pub struct Datacenter {
     pub restored: bool,
     /// The members that this datacenter knows; empty while it is not a member itself.
     pub members: Vec<DatacenterId>,
-    /// When the datacenter joined. It accepts no client operations until it has everything that was written before.
+    /// When the datacenter joined. It accepts no client operations until it has all writes from before that time.
     pub joined_at: Option<Timestamp>,
     /// The stable times of all members, as far as this datacenter knows them.
     pub stable: StableView<Sown>,

@@ -1,4 +1,4 @@
-//! Delivery of messages: sent over the links, and passed to the receiving part.
+//! Sends messages over the simulated links, and passes each one to its handler on arrival.
 //!
 //! Invariant: a message that arrives during a cut, or at a datacenter that is down, is lost.
 

@@ -93,9 +93,9 @@ impl World {
         }
     }
 
-    /// Closes a node's volumes, and with `whole` the registry and all groups, at a stamp of its clock, for which it
-    /// waits. A volume is closed only at stamps of its own node: after a restart, the node's clock continues above its
-    /// own bound, which may be below another node's stamp.
+    /// Closes a node's volumes at a new stamp from its clock, and retries later if the clock must wait. With `whole`,
+    /// also closes the registry and all groups. A volume is closed only at stamps of its own node: after a restart, the
+    /// node's clock continues above its own bound, which may be below another node's stamp.
     pub fn close(&mut self, datacenter: usize, node: usize, whole: bool) {
         if !self.datacenters[datacenter].nodes[node].alive {
             return;

@@ -9,7 +9,8 @@ use crate::{Checked, DATACENTERS, NODES};
 
 /// Number of faults in a run: minimum and maximum.
 const FAULTS_PER_RUN: (u64, u64) = (8, 13);
-/// Within this time before the heal, faults no longer wait for work that they can interrupt.
+/// Some faults are postponed until there is a mutation to interrupt. Within this time before the heal, they no longer
+/// are.
 const LAST_STRIKE_MS: u64 = 600;
 /// Duration of a fault.
 const DURATION_MS: (u64, u64) = (300, 4_000);
@@ -17,7 +18,7 @@ const DURATION_MS: (u64, u64) = (300, 4_000);
 const WIPED_PER_MILLE: u64 = 250;
 /// Number of volumes in each datacenter that are sealed while they accept appends.
 const SEALED_UNDER_LOAD: u64 = 2;
-/// Probability, per thousand and millisecond, that a crash continues to wait for work that it can interrupt.
+/// Probability, per thousand, that a crash with no mutation to interrupt is postponed by another millisecond.
 const WAITING_PER_MILLE: u64 = 980;
 
 #[derive(Debug, Clone)]
@@ -55,7 +56,7 @@ pub enum Fault {
         datacenter: usize,
         sync_ms_max: u64,
     },
-    /// A node loses power, and its replicas of volumes with two replicas.
+    /// A node loses power and its disk is wiped. Only volumes with two replicas are affected.
     WipeReplicas {
         datacenter: usize,
         node: usize,
@@ -128,8 +129,8 @@ impl World {
             9 => Fault::CrashDatacenter { datacenter },
             10 | 11 => Fault::LeaderChange(Place { datacenter, group }),
             12 | 13 => {
-                // Each clock jumps by a different amount: a guard rightly accepts a clock that most of its peers agree
-                // with.
+                // Each clock jumps by a different amount. After equal jumps the wrong clocks could form a majority,
+                // which a guard correctly accepts.
                 let by_ms = i64::try_from(6_000 + 4_000 * number + self.rng.below(1_000)).expect("small");
                 let by_ms = if self.rng.chance(400) { -by_ms } else { by_ms };
                 Fault::ClockJump { datacenter, node, by_ms }
@@ -160,7 +161,7 @@ impl World {
             Fault::SealUnderLoad { .. } | Fault::CopyDisks { .. } | Fault::RestoreDisks { .. } | Fault::Heal => false,
             _ => true,
         };
-        self.struck += u64::from(has_struck); // sealed volumes and restored disks are not counted
+        self.struck += u64::from(has_struck); // seals and disk restores do not count as faults
         match fault {
             Fault::Cut { name, ways } => {
                 self.tally.add(name, 1);
@@ -229,7 +230,7 @@ impl World {
         Ok(())
     }
 
-    /// Crashes are more effective while mutations are in progress.
+    /// Whether a crash or leader change should wait, because there is no mutation in progress to interrupt.
     fn waits_for_work(&self, fault: &Fault) -> bool {
         let datacenter = match fault {
             Fault::CrashNode { datacenter, .. } | Fault::CrashDatacenter { datacenter } => *datacenter,

@@ -1,6 +1,6 @@
-//! Datacenters that are destroyed and forgotten: the shipped agreement of the survivors
-//! (`meridian_replicator::Survivors`) and the shipped fall-backs (`meridian_index::lost_versions`,
-//! `Operation::FallBack`) over one partition.
+//! Simulates one partition of a cluster in which a datacenter is destroyed and forgotten. It tests how the survivors
+//! agree on what is left (`meridian_replicator::Survivors`), and how keys with lost bytes fall back to older versions
+//! (`meridian_index::lost_versions`, `Operation::FallBack`).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter writes
 //! to one volume. Each survivor has a prefix of that volume as a mirror, and a part of the first datacenter's log. Then
@@ -31,7 +31,7 @@ use crate::{Checked, Violation};
 /// Number of worlds per seed, and of steps before the loss.
 const WORLDS: u32 = 24;
 const STEPS: u32 = 60;
-/// Rounds until the survivors agree.
+/// Maximum number of rounds until the survivors must agree.
 const ROUNDS_MAX: u32 = 2000;
 const KEYS: u64 = 5;
 const BUCKET: BucketId = BucketId([7; 16]);
@@ -196,9 +196,9 @@ impl World {
             Response::Local(outcomes) => match outcomes.as_slice() {
                 [Outcome::Stored { .. } | Outcome::Deleted { .. }] => Ok(Some(stamp)),
                 [Outcome::NoSuchVersion] => Ok(None),
-                other => Err(broken(format!("{other:?} to a proposal"))),
+                other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
             },
-            other => Err(broken(format!("{other:?} to a proposal"))),
+            other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
         }
     }
 
@@ -217,7 +217,7 @@ impl World {
         let batch = Batch::new(self.sites[from].id, at, entries.map_err(broken)?, &head).map_err(broken)?;
         match self.sites[to].apply(&Command::Remote(batch))? {
             Response::Remote(RemoteOutcome::Applied(_) | RemoteOutcome::Ignored(_)) => Ok(()),
-            other => Err(broken(format!("{other:?} to a batch"))),
+            other => Err(broken(format!("unexpected response {other:?} to a batch"))),
         }
     }
 
@@ -265,7 +265,7 @@ impl World {
                 let shown = queries::object(&site.kv, BUCKET, &key(name)?).map_err(broken)?;
                 let shown = shown.as_ref().and_then(|row| row.body()).map(|body| body.size);
                 if shown != expected {
-                    let what = format!("{} shows write {shown:?} of k{name}, expected is {expected:?}", site.id);
+                    let what = format!("{} shows write {shown:?} of k{name}, expected {expected:?}", site.id);
                     return Err(Violation::new("C2 (forgotten-leaves-last)", what));
                 }
             }

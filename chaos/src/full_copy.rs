@@ -1,9 +1,10 @@
-//! Datacenters that join, lose their disks, or are unreachable for longer than the logs are retained: the shipped copy
-//! (`meridian_replicator::PartitionCopy`, `Command::Adopt`), stable times and log trimming over one partition.
+//! Simulates one partition of datacenters that join, lose their disks, or are unreachable for longer than the logs are
+//! retained. It tests the production code for full copies (`meridian_replicator::PartitionCopy`, `Command::Adopt`),
+//! stable times and log trimming.
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. There are three datacenters,
-//! and the faults affect the third one. A call is one step, so that everything else happens between the parts of a
-//! copy. Logs are trimmed as early as possible.
+//! and the faults affect the third one. Each call of a copy takes one step, so all other events can happen between two
+//! calls. Logs are trimmed as early as possible.
 //!
 //! Invariant: disks are lost only when the others have everything that was acknowledged, so each write must survive.
 
@@ -45,7 +46,7 @@ struct Site {
     kv: MemoryKv,
     view: StableView<Sown>,
     copy: Option<Copying>,
-    /// The member whose log was trimmed past the local cursor. Like the shipped copy, this copy reads from that member
+    /// The member whose log was trimmed past the local cursor. As in production, a full copy reads from that member
     /// first. Otherwise two members that miss the same entries would copy from each other forever.
     outdated_by: Option<DatacenterId>,
 }
@@ -214,7 +215,7 @@ impl World {
             Response::Local(outcomes) => {
                 outcomes.iter().all(|it| matches!(it, Outcome::Stored { .. } | Outcome::Deleted { .. }))
             }
-            other => return Err(broken(format!("{other:?} to a write"))),
+            other => return Err(broken(format!("unexpected response {other:?} to a write"))),
         };
         if is_done {
             let winner = self.winners.entry(number).or_insert((stamp, !deletes));
@@ -264,7 +265,7 @@ impl World {
     fn deliver(&mut self, to: usize, batch: Batch) -> Checked {
         match self.sites[to].apply(&Command::Remote(batch))? {
             Response::Remote(RemoteOutcome::Applied(_) | RemoteOutcome::Ignored(_)) => Ok(()),
-            other => Err(broken(format!("{other:?} to a batch"))),
+            other => Err(broken(format!("unexpected response {other:?} to a batch"))),
         }
     }
 
@@ -309,7 +310,7 @@ impl World {
     fn join(&mut self, tally: &mut Tally) -> Checked {
         (self.is_absent, self.is_away) = (false, false);
         let new = self.sites[THIRD].id;
-        // The second datacenter learns of the new member only when it receives the request to count it.
+        // The second datacenter learns of the new member only from its `AskToCount` request.
         self.sites[0].view.add_member(new);
         self.begin(THIRD, CopyReason::Joining)?;
         tally.add("copy: a datacenter joins", 1);
@@ -345,7 +346,7 @@ impl World {
         let preferred = self.sites[at].outdated_by;
         members.sort_by_key(|id| Some(*id) != preferred);
         let response = self.sites[at].apply(&Command::StartCopy { reason, began, again: false })?;
-        let Response::Copy { row: Some(row), .. } = response else { return Err(broken("no copy begins")) };
+        let Response::Copy { row: Some(row), .. } = response else { return Err(broken("the copy did not start")) };
         let is_empty = !row.reason.is_served_meanwhile();
         let needs = CopyNeeds { to_be_counted: is_empty, own_log: is_empty };
         let mut copy = PartitionCopy::planted(self.plant, needs, members);
@@ -428,7 +429,7 @@ impl World {
                         tally.add("copy: parts merged", 1);
                         CopyEvent::Merged { view: name, stage: stage_of(&row) }
                     }
-                    other => return Err(broken(format!("{other:?} to a part"))),
+                    other => return Err(broken(format!("unexpected response {other:?} to a part"))),
                 }
             }
             CopyEffect::EndStage { stage } => {
@@ -439,7 +440,7 @@ impl World {
                             return Ok(CopyEvent::Committed { stage: stage_of(&row) });
                         }
                         Response::Copy { row: Some(_), .. } => {}
-                        other => return Err(broken(format!("{other:?} to the end of a phase"))),
+                        other => return Err(broken(format!("unexpected response {other:?} to the end of a phase"))),
                     }
                 }
             }
@@ -449,7 +450,7 @@ impl World {
                 let command = Command::StartCopy { reason: CopyReason::DisksLost, began: copying.began, again: true };
                 match self.sites[at].apply(&command)? {
                     Response::Copy { row: Some(row), .. } => CopyEvent::Committed { stage: stage_of(&row) },
-                    other => return Err(broken(format!("{other:?} to a copy that begins again"))),
+                    other => return Err(broken(format!("unexpected response {other:?} to a copy that begins again"))),
                 }
             }
             CopyEffect::TakeBack { member } => {
@@ -499,7 +500,7 @@ impl World {
                 return self.check(tally);
             }
         }
-        Err(Violation::new("C8", "a copy does not end, or tombstones stay, without accidents".to_owned()))
+        Err(Violation::new("C8", "a copy did not finish or tombstones remain after all faults ended".to_owned()))
     }
 
     /// Whether nothing is left to be copied, and no tombstone is kept.

@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    /// The visible object of a key in a datacenter: its stamp and ETag.
+    /// The current row of a key in a datacenter. It may be a tombstone.
     pub fn row(&self, datacenter: usize, key: KeyIndex) -> Checked<Option<meridian_index::ObjectVersion>> {
         let place = Place { datacenter, group: self.group_of(key) };
         let kv = &self.datacenters[place.datacenter].groups[place.group].kv;

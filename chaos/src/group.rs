@@ -85,11 +85,11 @@ pub struct Group {
     snapshot: MemoryKv,
     pub leader: Option<usize>,
     pub term: u64,
-    /// Commands commit in the order of their proposals: the next one commits no earlier than this.
+    /// The earliest commit time of the next command. It keeps commits in the order of their proposals.
     pub commit_at_ms: u64,
     pub queue: VecDeque<Request>,
     pub parked: Vec<ParkedPull>,
-    /// Superseded rows up to this timestamp became reclaimable, and the checker has confirmed that this was correct.
+    /// `check_reclaimable` has already checked the rows that were superseded up to this timestamp.
     pub reclaim_checked: Timestamp,
 }
 
@@ -163,7 +163,7 @@ impl Group {
         if replayed == self.kv {
             return Ok(());
         }
-        Err(Violation::new("C3", format!("a replay of {:?} gives other rows", self.machine)))
+        Err(Violation::new("C3", format!("a replay of {:?} produces different rows", self.machine)))
     }
 
     pub fn snapshot_if_due(&mut self) {

@@ -1,8 +1,8 @@
 //! The healed phase: every fault ends, and within a time limit every write must reach every datacenter (C8). Then the
 //! final checks run.
 //!
-//! Invariant: after a datacenter's disks were restored, its log must only satisfy rollback-detected, until full sync
-//! exists: a peer has the same history, or its stream is held and reports this.
+//! Invariant (rollback-detected): after a datacenter's disks were restored, each peer either has the same history of
+//! its log, or holds the stream and reports this. Convergence is not required then, because `World` makes no full copy.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ use crate::workload::{Kind, State};
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS, NODES, Violation};
 
-/// The limit after the last fault: the longest hold of a stream, the furthest clock, and a margin.
+/// The time in which a run must converge after the last fault. It covers the longest hold of a stream, the largest
+/// clock offset, and a margin.
 pub const LIVENESS_MS_MAX: u64 = 30_000;
 
 /// A run ends when everything that was written at least this long before the heal has settled. Waiting for later writes
@@ -103,10 +104,10 @@ impl World {
             let stable = view.times();
             let wanted = Timestamp::from_unix_ms(healed.unix_ms() - SETTLED_BEFORE_HEAL_MS);
             if !is_restored && let Some((bucket, attempt)) = self.write_freeze_left(datacenter)? {
-                return Ok(Some(format!("{datacenter} has a write freeze of {bucket} that nobody lifts: {attempt:?}")));
+                return Ok(Some(format!("{datacenter} never lifted a write freeze of {bucket}: {attempt:?}")));
             }
             if !is_restored && (stable.meta < healed || stable.settled < wanted) {
-                return Ok(Some(format!("{datacenter} knows of {stable:?}, held by {:?}", view.held_by())));
+                return Ok(Some(format!("{datacenter} has stable times {stable:?}, held by {:?}", view.held_by())));
             }
         }
         Ok(None)
@@ -179,7 +180,7 @@ impl World {
     fn check_conflicts(&mut self) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
         // A datacenter that joined late reads old logs. Tag entries in these logs repeat writes whose cursors were
-        // released before it joined.
+        // released before it joined, so its conflicts are not checked.
         let reads_old_logs = |datacenter: &usize| *datacenter == JOINING && self.joins_late();
         let datacenters: Vec<usize> = (0..DATACENTERS).filter(|datacenter| !reads_old_logs(datacenter)).collect();
         for datacenter in datacenters {
@@ -195,8 +196,8 @@ impl World {
                 self.tally.add("conflicts are the concurrent losers", 1);
                 self.tally.add("… conflicts recorded", pairs.len() as u64);
                 let expected = &self.oracle.datacenters[datacenter].groups[group].conflicts;
-                // A datacenter with restored disks may write without knowing a delete that all members had and have
-                // since removed.
+                // A datacenter with restored disks may write without knowing of a delete whose tombstone all members
+                // have already removed. No conflict is recorded then.
                 let is_missing_rightly = |(loser, _): &(&Stamp, &Stamp)| {
                     is_restored && !pairs.contains_key(*loser) && self.oracle.is_delete(**loser)
                 };
@@ -206,7 +207,8 @@ impl World {
                     let missing: Vec<_> = expected.iter().filter(|(loser, _)| !pairs.contains_key(*loser)).collect();
                     let other: Vec<_> = pairs.iter().filter(|(l, w)| expected.get(*l) != Some(*w)).collect();
                     let what = format!(
-                        "datacenter {datacenter} group {group} does not record {missing:?} and records {other:?} (loser, winner)"
+                        "datacenter {datacenter} group {group}: missing conflicts {missing:?}, unexpected conflicts \
+                         {other:?} (loser, winner)"
                     );
                     return Err(Violation::new("promise 4 (concurrency-without-clocks)", what));
                 }
@@ -258,7 +260,7 @@ impl World {
         for (operation_index, operation) in self.operations.iter().enumerate() {
             let has_happened = self.oracle.commits.contains_key(&operation_index);
             if operation.state == State::Refused && has_happened {
-                return Err(Violation::new("C2", format!("refused, and yet committed: {operation:?}")));
+                return Err(Violation::new("C2", format!("a refused operation was committed: {operation:?}")));
             }
             let State::Acknowledged(stamp) = operation.state else { continue };
             let (origin, group) = (operation.datacenter, operation.group);

@@ -6,7 +6,8 @@
 //! its home is.
 //!
 //! Invariants: a move is proposed only when every datacenter has committed its write freeze, and the new home has
-//! applied all logs up to their write freezes; a write freeze is lifted together with the home that the catalog has.
+//! applied all logs up to their write freezes; the command that lifts a write freeze also sets the home from the
+//! catalog.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,7 @@ impl World {
         Ok(())
     }
 
-    /// Sends the home to every partition of a datacenter, and lifts an attempt's write freeze with it.
+    /// Sets the bucket's home in every partition of a datacenter. The same command lifts the attempt's write freeze.
     pub fn settle(&mut self, datacenter: usize, bucket: usize, attempt: WriteFreezeAttempt, home: BucketHome) {
         let command = Command::Settle { bucket: self.buckets[bucket].id, attempt, home };
         for group in 0..self.partitions {
@@ -88,7 +89,7 @@ impl World {
             self.tally.add("C2 a home has seen all that was taken before (home-takes-all-writes)", 1);
             if before > seen {
                 let what =
-                    format!("datacenter {datacenter} took {stamp} of {key:?}, has seen {seen:?}, taken was {before:?}");
+                    format!("datacenter {datacenter} accepted {stamp} of {key:?} after {seen:?}, missing {before:?}");
                 return Err(Violation::new("C2 (home-takes-all-writes)", what));
             }
         }

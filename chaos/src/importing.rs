@@ -4,7 +4,7 @@
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter imports
 //! each key repeatedly, as the passes of an import do, and the source changes meanwhile. Logs are exchanged late and in
 //! pieces, so that the import does not know what clients do elsewhere. At the end, the import removes the delete
-//! markers that it needed, also without knowing all writes.
+//! markers that kept it from restoring deleted keys. It may not know all writes then either.
 //!
 //! Invariant: a key shows the last write or delete of a client, regardless of what is imported and in which order. Only
 //! keys that no client has touched show the source's version.
@@ -119,7 +119,7 @@ impl World {
         };
         let (stamp, outcome) = self.propose(at, operation)?;
         if !matches!(outcome, Outcome::Stored { .. } | Outcome::Deleted { .. }) {
-            return Err(broken(format!("{outcome:?} to a client")));
+            return Err(broken(format!("unexpected outcome {outcome:?} for a client")));
         }
         let last = self.clients.entry(name).or_insert((stamp, None));
         if stamp >= last.0 {
@@ -149,7 +149,7 @@ impl World {
                 tally.add("import: versions refused, because clients had written", 1);
                 Ok(())
             }
-            outcome => Err(broken(format!("{outcome:?} to an import"))),
+            outcome => Err(broken(format!("unexpected outcome {outcome:?} for an import"))),
         }
     }
 
@@ -169,7 +169,7 @@ impl World {
                 Ok(())
             }
             Outcome::PreconditionFailed if is_written => Ok(()),
-            outcome => Err(broken(format!("{outcome:?} to a removal by an import"))),
+            outcome => Err(broken(format!("unexpected outcome {outcome:?} for a removal by an import"))),
         }
     }
 
@@ -183,7 +183,7 @@ impl World {
         let proposal = Proposal { request: RequestId(request), stamp, operation };
         match site.apply(&Command::Local(vec![proposal]))? {
             Response::Local(mut outcomes) if outcomes.len() == 1 => Ok((stamp, outcomes.remove(0))),
-            other => Err(broken(format!("{other:?} to a proposal"))),
+            other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
         }
     }
 
@@ -201,7 +201,7 @@ impl World {
         let batch = Batch::new(origin, at, entries.map_err(broken)?, &head).map_err(broken)?;
         match self.sites[to].apply(&Command::Remote(batch))? {
             Response::Remote(RemoteOutcome::Applied(_)) => Ok(()),
-            other => Err(broken(format!("{other:?} to a batch"))),
+            other => Err(broken(format!("unexpected response {other:?} to a batch"))),
         }
     }
 
@@ -222,7 +222,7 @@ impl World {
                 let shown = queries::object(&site.kv, BUCKET, &key(name)?).map_err(broken)?;
                 let shown = shown.as_ref().and_then(|row| row.body()).map(|body| body.size);
                 if shown != expected {
-                    let what = format!("{} shows {shown:?} under k{name}, expected is {expected:?}", site.id);
+                    let what = format!("{} shows {shown:?} under k{name}, expected {expected:?}", site.id);
                     return Err(Violation::new("C4 (import-yields)", what));
                 }
             }

@@ -1,8 +1,8 @@
 //! Write freezes whose coordinator crashed, or whose lift message was lost (freeze-bucket-everywhere); the simulation's
 //! counterpart of `left_write_freezes` in `node/object`.
 //!
-//! Invariants: an attempt is over once its catalog's write freeze is lifted, and only that datacenter reports this;
-//! after a heal, only deleted buckets have write freezes.
+//! Invariants: an attempt is over once its catalog's write freeze is lifted, and only the coordinating datacenter
+//! reports this; after a heal, only deleted buckets have write freezes.
 
 use std::collections::BTreeSet;
 
@@ -66,8 +66,8 @@ impl World {
         Ok(())
     }
 
-    /// Without the catalog's write freeze an attempt can't commit any more. If the catalog has no leader, the next
-    /// check retries.
+    /// Lifts the catalog's write freeze, so that the attempt can no longer commit. If the catalog has no leader, the
+    /// next check retries.
     pub fn end_attempt(&mut self, datacenter: usize, bucket: usize, attempt: WriteFreezeAttempt) {
         let place = Place { datacenter, group: self.partitions };
         if self.group(place).leader.is_some() {

@@ -1,8 +1,8 @@
 //! Fault injection: a deterministic simulation of a cluster, and [`link_proxy`] for tests of real processes.
 //!
-//! The simulation (`run_seed`) has three datacenters, each with the shipped state machines, streams, watermarks and
-//! clock guards. Around them are models of raft, volumes, disks, clocks and links that fail, and clients whose every
-//! operation is recorded and checked. C2 to C12 name the checkers, as `Tally` prints them.
+//! The simulation (`run_seed`) has three datacenters, each with the production ("shipped") state machines, streams,
+//! watermarks and clock guards. Around them are models of raft, volumes, disks, clocks and links that fail, and clients
+//! whose every operation is recorded and checked. C2 to C12 name the checkers, as `Tally` prints them.
 //!
 //! ```text
 //!   workload ─▶ proposer ─▶ group (meridian-index) ─▶ metadata lane (meridian-replicator) ─▶ group of a peer
@@ -10,8 +10,9 @@
 //!   faults ─▶ nodes, links, disks, clocks             oracle, checkers ◀─ every commit and every response
 //! ```
 //!
-//! It does not run the shells of `node/`, but its own ones, which are small enough to be compared with the rules. It
-//! uses no clock, files or entropy (only the proxy does), and processes one event at a time in one thread.
+//! The simulation does not run the I/O code (the shells) of `node/`. It has its own shells, which are small enough to
+//! review against docs/rules.md. It uses no clock, files or entropy (only the proxy does), and processes one event at a
+//! time in one thread.
 //!
 //! Invariants: a seed determines everything, so a failure can be repeated; the oracle learns only from proposals and
 //! responses, never from the rows that it checks.

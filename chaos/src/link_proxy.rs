@@ -1,10 +1,10 @@
 //! A link between datacenters that a test can cut, slow down and break: a TCP proxy on loopback, controlled at run
 //! time.
 //!
-//! The proxy is between one node and one address of another: the node's configuration contains the proxy's address
-//! instead. Each accepted connection gets its own connection to the target. Both directions can be changed separately.
-//! The proxy handles only TCP, so TLS passes through unchanged. It needs no privileges. It neither loses nor reorders
-//! single packets: TCP would hide that, and the simulation covers it.
+//! A proxy sits between one node and one address of another node. The first node is configured with the proxy's address
+//! in place of the real one. Each accepted connection gets its own connection to the target. Both directions can be
+//! changed separately. The proxy handles only TCP, so TLS passes through unchanged. It needs no privileges. It neither
+//! loses nor reorders single packets: TCP would hide that, and the simulation covers it.
 //!
 //! ```text
 //!   client ──▶ [ take ─▶ pieces, due ─▶ flow? ─▶ pace ─▶ deliver ] ──▶ target      forward

@@ -1,5 +1,5 @@
-//! Datacenters that are destroyed while their links stall: the shipped rule of loss budgets
-//! (`meridian_replicator::LossBudget`, `loss-within-budget`) over a model of two destinations.
+//! Simulates a datacenter that is destroyed while its links to two destinations stall. It tests the production rule for
+//! loss budgets (`meridian_replicator::LossBudget`, `loss-within-budget`).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs several instances of it. A destination has
 //! everything up to the last moment at which its link worked, and reports only over a working link.

@@ -1,6 +1,6 @@
-//! All disks of a datacenter are lost, and the datacenter restarts: the shipped rule of when a datacenter may be
-//! founded again (`meridian_topology::judge_lost_disks`), and the data at risk that the other datacenters report
-//! meanwhile (`meridian_replicator::exposed`).
+//! Simulates a datacenter that restarts after all its disks were lost. One simulation tests when a datacenter may be
+//! founded again (`meridian_topology::judge_lost_disks`). The other tests how much data the other datacenters report as
+//! at risk meanwhile (`meridian_replicator::exposed`).
 //!
 //! Both are small simulations, separate from `World`. In the second one, every datacenter reports exactly what it has.
 //! The check is that no loss exceeds the exposure that was shown just before it (C12).
@@ -53,7 +53,7 @@ fn boot(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
         tally.add("disk: all of a datacenter", 1);
         tally.add("C2 a datacenter with a disk left is not founded again", 1);
         if let Some((left, _)) = disks.iter().find(|(_, disk)| **disk == DiskState::Intact) {
-            let what = format!("the datacenter is founded again, and node {left} has its disk: {disks:?}");
+            let what = format!("the datacenter is founded again, but node {left} still has its disk: {disks:?}");
             return Err(Violation::new("C2 (one-founding-again)", what));
         }
     }
@@ -86,7 +86,7 @@ impl Write {
 
 struct Cluster {
     count: usize,
-    /// Mirrors of each volume.
+    /// The number of mirrors of each volume.
     mirrors: usize,
     writes: Vec<Write>,
     /// Datacenters that are recovering their data, and whether their volumes are registered again.
@@ -135,7 +135,7 @@ impl Cluster {
         self.writes.push(Write { owner, sequence, mirrors, rows, bytes });
     }
 
-    /// A write that no other datacenter has completely is lost, and the log that contains it ends before it.
+    /// A write is lost unless another datacenter has both its row and its byte. Its log is truncated at that write.
     fn lose_disks(&mut self, datacenter: usize, tally: &mut Tally) {
         for write in &mut self.writes {
             write.rows.remove(&datacenter);
@@ -206,7 +206,8 @@ impl Cluster {
         }
     }
 
-    /// A datacenter has been silent since its last report. Its writes that others received since then are shown, too.
+    /// A datacenter has been silent since its last report. Checks that the exposure also counts the writes that others
+    /// have received from it since then.
     fn check_old_report(&mut self, rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
         let datacenter = rng.index(self.count);
         if !self.lost.is_empty() {
@@ -253,7 +254,7 @@ impl Cluster {
                 tally.add("C12 a lost disk is shown as such", 1);
             }
             if lost > shown.writes_without_copy + shown.returning_writes {
-                let what = format!("{lost} writes are in datacenter {datacenter} alone, and {shown:?} is shown");
+                let what = format!("{lost} writes are only in datacenter {datacenter}, but status shows {shown:?}");
                 return Err(Violation::new("C12 (lost-disks-hold-nothing)", what));
             }
         }

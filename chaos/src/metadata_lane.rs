@@ -1,7 +1,8 @@
 //! The metadata lane: pulls logs, serves them, and performs the effects of the shipped streams; the simulation's
 //! counterpart of the lane in `node/replication`. A log whose origin does not respond is pulled from the third
-//! datacenter (`any-member-relays`). With each such pull the origin gets a hello, whose response ends the relay.
-//! Otherwise two datacenters could relay for each other forever, and neither would notice that the origin is back.
+//! datacenter (`any-member-relays`). Each such pull also sends a hello to the origin. Relaying ends when the origin
+//! responds. Otherwise two datacenters could relay for each other forever, and neither would notice that the origin is
+//! back.
 //!
 //! It also passes late and duplicated responses to the streams. A shell need not do this, but the streams must tolerate
 //! it. Invariant: each pull of a stream ends with a response or a timeout.
@@ -190,7 +191,7 @@ impl World {
         self.send(place.datacenter, to, message);
     }
 
-    /// Responds to waiting pulls for which a commit has new entries.
+    /// After a commit, responds to the waiting pulls that now have new entries.
     pub fn reply_to_parked_pulls(&mut self, place: Place) -> Checked {
         for parked in std::mem::take(&mut self.group(place).parked) {
             match self.look(place, &parked.cursor)? {

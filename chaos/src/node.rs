@@ -1,7 +1,7 @@
 //! A node of the simulation: its wall clock, which faults change, and the shipped clock guard with its bound on disk.
 //! It leads groups and is the primary of volumes; both have their own modules.
 //!
-//! Invariant: a restart loses the state of the guard and keeps the bound, and a bound is valid once it is synced
+//! Invariant: a restart loses the state of the guard but keeps the bound. A bound counts only after it is synced
 //! (stamps-below-durable-bound).
 
 use std::collections::BTreeMap;
@@ -28,8 +28,8 @@ pub struct Node {
     pub guard: ClockGuard<Sown>,
     pub bound_on_disk: Timestamp,
     pub bound_syncing: Option<Timestamp>,
-    /// The peer's wall clock minus our monotonic clock, and when it was read. It is not relative to our wall clock: a
-    /// reading from before a jump would then confirm the clock after it.
+    /// The peer's wall clock minus our monotonic clock, and when it was read. An offset to our wall clock would not
+    /// work: after our clock has jumped, an old offset would still show agreement.
     peer_clocks: BTreeMap<usize, (i64, u64)>,
 }
 

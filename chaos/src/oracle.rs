@@ -1,5 +1,5 @@
 //! The expected state, independent of the actual one: the mutations of each datacenter in the order of their commits,
-//! the row that each key must show there, and the losers that must be recorded.
+//! the row that each key must show there, and the conflicts that must be recorded.
 //!
 //! The oracle learns from proposals and responses, and never reads a row of the state machines. Invariants: a mutation
 //! is added once, when its command is applied at its origin; what a datacenter has applied is a set of stamps, so that
@@ -14,7 +14,7 @@ use meridian_types::{RequestId, Stamp, Timestamp};
 
 use crate::{Checked, DATACENTERS, Violation};
 
-/// A key: the index of its bucket and its own.
+/// A key, as indexes into `World::buckets` and `World::keys`.
 pub type KeyIndex = (usize, usize);
 
 /// One committed mutation.
@@ -29,9 +29,9 @@ pub struct Mutation {
     /// The ETag; `None` for a delete.
     pub etag: Option<String>,
     pub versioned: bool,
-    /// The write whose tags it sets. The log contains that write again.
+    /// For a change of tags: the write that is tagged. The log entry repeats that write.
     pub tagged: Option<Rc<Mutation>>,
-    /// The greatest stamp of each datacenter's log that its group had applied at its origin.
+    /// For each datacenter's log, the greatest stamp that the origin had applied when it committed this mutation.
     pub known: [Timestamp; DATACENTERS],
 }
 
@@ -43,7 +43,7 @@ pub struct DatacenterModel {
     pub rows: BTreeMap<KeyIndex, Rc<Mutation>>,
     /// The greatest delete that each key has had here.
     pub tombstones: BTreeMap<KeyIndex, Stamp>,
-    /// The greatest change of the tags of each write.
+    /// The stamp of the latest tag change of each write.
     pub tags: BTreeMap<(KeyIndex, Stamp), Stamp>,
 }
 
@@ -116,7 +116,7 @@ impl Oracle {
         let model = &mut self.datacenters[datacenter];
         if let Some(shown) = mutation.key.and_then(|key| model.rows.get(&key)).filter(|row| row.stamp >= mutation.stamp)
         {
-            let what = format!("{} is stamped below {} that it overwrites", mutation.stamp, shown.stamp);
+            let what = format!("{} is not above the stamp {} that it overwrites", mutation.stamp, shown.stamp);
             return Err(Violation::new("C2 (stamps-only-rise)", what));
         }
         let group_model = &mut model.groups[group];
@@ -143,7 +143,7 @@ impl Oracle {
         for place in places {
             let Some(mutation) = self.logs.get(&(source, group, *place)).cloned() else {
                 let what =
-                    format!("entry {place} of datacenter {source} is applied in {datacenter} and never was there");
+                    format!("entry {place} of datacenter {source} is applied in {datacenter}, but was never committed");
                 return Err(Violation::new("C3", what));
             };
             keys.extend(mutation.key);
@@ -171,8 +171,8 @@ impl Oracle {
         };
         if let Some(row) = model.rows.get(&key) {
             let (winner, loser) = if mutation.stamp > row.stamp { (&mutation, row) } else { (row, &mutation) };
-            // concurrency-without-clocks, from what the winner's origin had applied; between two deletes nothing is
-            // lost.
+            // concurrency-without-clocks: two mutations conflict if the winner's origin had not applied the loser. Two
+            // deletes do not conflict, because nothing is lost.
             let unknown = winner.origin != loser.origin && winner.known[loser.origin] < loser.stamp.timestamp;
             if unknown && !mutation.versioned && (winner.etag.is_some() || loser.etag.is_some()) {
                 group.conflicts.insert(loser.stamp, winner.stamp);

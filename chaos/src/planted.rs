@@ -1,5 +1,5 @@
-//! Bugs that a run can contain on purpose, to test the checkers: in the shipped pure code, by its own switches, or in
-//! the simulation's shells.
+//! Deliberate bugs that test the checkers. A bug is either behind a switch in the production state machines, or in the
+//! simulation's shells.
 //!
 //! Invariants: this is the only `Plant` besides `Sound` (docs/adr/0015); a shell bug is a plausible shortcut of a shell
 //! and changes nothing in the shipped crates.
@@ -31,7 +31,7 @@ pub enum ShellMistake {
     HomeMovesUnprepared,
     /// Mirrors report written bytes before they are synced.
     MirrorCountsUnsynced,
-    /// A mirror on a new node takes over only the deletes that follow (`deletes-travel-first`).
+    /// A mirror on a new node receives only the deletes made after the move (`deletes-travel-first`).
     NewMirrorForgetsDeletes,
     /// A write freeze without a coordinator is lifted without a request to the datacenter that raised it
     /// (freeze-bucket-everywhere).
@@ -60,7 +60,7 @@ impl PlantedBug {
     }
 }
 
-/// The plant for the shipped code of a run: at most one bug.
+/// Enables at most one planted bug in the production code of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Sown(pub Option<Planted>);
 

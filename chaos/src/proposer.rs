@@ -1,9 +1,9 @@
 //! The proposer of a group: stamps and proposes mutations, and returns their outcomes; the simulation's counterpart of
 //! `node/meta`. Elections and closing are in `elections`.
 //!
-//! Invariants: stamps are issued in the order of the log, unless a fault swaps two; chunk stamps are observed before a
-//! mutation is stamped, remote stamps before their batch is proposed (stamps-only-rise, closed-before-watermark); a
-//! refused stamp is replaced by a greater one.
+//! Invariants: stamps are issued in the order of the log, unless a fault swaps two; the clock observes a mutation's
+//! chunk stamps before it is stamped, and remote stamps before their batch is proposed (stamps-only-rise,
+//! closed-before-watermark); a refused stamp is replaced by a greater one.
 
 use meridian_index::{Command, Outcome, Proposal, RemoteOutcome, Response, queries};
 use meridian_replicator::{Batch, ClockError, Event as StreamEvent, LogEntry};
@@ -205,7 +205,7 @@ impl World {
             Some(before) => {
                 self.tally.add("… requests whose response was kept", 1);
                 if *before != outcome {
-                    let what = format!("a retry returned {outcome:?}, its first try with {before:?}");
+                    let what = format!("a retry returned {outcome:?}, but the first attempt returned {before:?}");
                     return Err(Violation::new("C2 (retry-under-request-id)", what));
                 }
             }

@@ -3,9 +3,9 @@
 //! `node/replication`.
 //!
 //! Invariants: a needle that an object refers to anywhere is never deleted; once everything has healed, every mirror
-//! has all deletes of its source. A restored datacenter has old rows again and needs old log entries, so nothing is
-//! checked after a restore, and logs are trimmed only before a copy of the disks is made, and not at all in runs in
-//! which a datacenter joins late: there it reads the logs from their start.
+//! has all deletes of its source. A restored datacenter has old rows again, so these checks are skipped after a
+//! restore. It also needs old log entries, so trimming stops once the disks are copied. Logs are never trimmed in runs
+//! in which a datacenter joins late, because it reads them from the start.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ const ROWS_IN_COMMAND_MAX: usize = 20;
 const MOVED_PER_MILLE: u64 = 30;
 /// How often, in a thousand reports, a group begins to write tombstones separately from objects.
 const SEPARATED_PER_MILLE: u64 = 100;
-/// How often, in a thousand reports, a group counts further rows for the usage of buckets.
+/// How often, in a thousand reports, a group adds more existing rows to the usage counters of its buckets.
 const COUNTED_PER_MILLE: u64 = 200;
 /// Rows that one command counts.
 const ROWS_COUNTED_MAX: u32 = 5;
@@ -108,7 +108,8 @@ impl World {
         Ok(())
     }
 
-    /// Trims the logs of a group as far as they are released, and sometimes moves its tombstones.
+    /// Trims the logs of a group as far as they are released, and sometimes proposes `SeparateTombstones` or
+    /// `CountUsage`.
     pub fn tidy_group(&mut self, place: Place) -> Checked {
         if self.group(place).leader.is_none() {
             return Ok(());
@@ -142,7 +143,7 @@ impl World {
             for group in &subject.groups {
                 if let Some((bucket, counts, rows)) = queries::miscounted(&group.kv).map_err(unreadable)? {
                     let what =
-                        format!("datacenter {datacenter} counts {counts:?} in bucket {bucket}, which has {rows:?}");
+                        format!("datacenter {datacenter} counts {counts:?} in bucket {bucket}; rows give {rows:?}");
                     return Err(Violation::new("usage", what));
                 }
                 let buckets = queries::usage(&group.kv).map_err(unreadable)?.len();

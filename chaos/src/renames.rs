@@ -1,7 +1,8 @@
-//! Renames without moving bytes (`meridian_index`, `moves`): three partitions of one datacenter, whose coordinators
-//! fail between any two steps, while clients write and delete the same keys, the bytes of old versions are reclaimed,
-//! and a search deletes needles without rows. Another datacenter reads the logs, each at its own speed. Half of the
-//! runs end with the loss of the first datacenter, and the other one completes its renames.
+//! Simulates renames that move no bytes (`meridian_index`, `moves`) in three partitions of one datacenter. The old key
+//! lends its chunks (a loan), and the new key takes them. The coordinator of a rename may fail between any two steps.
+//! Meanwhile clients write and delete the same keys, old versions are reclaimed, and a search deletes needles without
+//! rows. Another datacenter reads the logs, each at its own speed. Half of the runs end with the loss of the first
+//! datacenter, and the other one completes its renames.
 //!
 //! This is a small simulation, separate from `World`. It checks the following: the bytes of every visible object exist;
 //! when all loans have ended, no two keys have the same bytes; an object without other changes is visible under one of
@@ -96,7 +97,7 @@ impl Group {
             (RequestId(self.requests.to_be_bytes()), Stamp::new(now, self.machine.machine.datacenter));
         match self.apply(&Command::Local(vec![Proposal { request, stamp, operation }]))? {
             Response::Local(mut outcomes) if outcomes.len() == 1 => Ok(outcomes.remove(0)),
-            other => Err(Violation::new("C2", format!("{other:?} to one proposal"))),
+            other => Err(Violation::new("C2", format!("unexpected response {other:?} to one proposal"))),
         }
     }
 
@@ -294,7 +295,7 @@ impl Renames {
         match self.propose(partition, Operation::DecideLoan { name })? {
             Outcome::LoanDecided(LoanDecision::Taken(_)) => Ok(true),
             Outcome::LoanDecided(LoanDecision::NotTaken) => Ok(false),
-            other => Err(Violation::new("C2 (one-owner-after-a-move)", format!("{other:?} about a loan"))),
+            other => Err(Violation::new("C2 (one-owner-after-a-move)", format!("unexpected outcome {other:?}"))),
         }
     }
 
@@ -310,7 +311,7 @@ impl Renames {
         self.propose(partition_of(from), end).map(drop)
     }
 
-    /// Another node ends the loans that are open, as `finish_left_renames` does. With `rng` that node may fail too.
+    /// Another node ends the open loans, as `finish_left_renames` does. With `rng` that node may fail too.
     fn recover(&mut self, mut rng: Option<&mut Rng>) -> Checked {
         for partition in 0..PARTITIONS {
             let loans = queries::open_loans(&self.partitions[partition].kv, usize::MAX).map_err(unreadable)?;
@@ -434,7 +435,7 @@ impl Renames {
         let batch = batch.map_err(|error| Violation::new("C2", format!("a log can't be read: {error}")))?;
         match other.apply(&Command::Remote(batch))? {
             Response::Remote(RemoteOutcome::Applied(_)) => Ok(()),
-            refused => Err(Violation::new("C2", format!("{refused:?} to a batch"))),
+            refused => Err(Violation::new("C2", format!("unexpected response {refused:?} to a batch"))),
         }
     }
 

@@ -1,5 +1,5 @@
-//! Datacenters that repair themselves while nodes and disks are lost: the shipped planner
-//! (`meridian_topology::plan_repair`) and the shipped state machine of the control group, over a model of files.
+//! Simulates repair in a datacenter that loses nodes and disks. It runs the production planner
+//! (`meridian_topology::plan_repair`) and the production state machine of the control group over a model of files.
 //!
 //! This is a small simulation, separate from `World`. Each seed runs several instances of it. Leaders see which nodes
 //! are alive, but some of their plans are committed late, as by a leader that was replaced. Some volumes belong to this
@@ -52,7 +52,7 @@ struct Datacenter {
     nodes: BTreeMap<NodeId, Host>,
     /// Commands of plans that are not committed yet.
     late: Vec<Command>,
-    /// Mirrors can't be fetched again.
+    /// The datacenter that owns the mirrored volumes is lost, so mirrors can't be fetched again.
     source_is_lost: bool,
     now: u32,
 }
@@ -71,7 +71,7 @@ pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
 }
 
 fn own() -> DatacenterId {
-    DatacenterId::new(1).expect("1 is one")
+    DatacenterId::new(1).expect("1 is a valid id")
 }
 
 fn broken(what: impl Into<String>) -> Violation {
@@ -89,7 +89,7 @@ impl Datacenter {
             let rack = format!("rack-{}", id % 3);
             let address = "127.0.0.1:9000".to_owned();
             let info = NodeInfo {
-                name: format!("node-{id}").parse().map_err(|_| broken("a name"))?,
+                name: format!("node-{id}").parse().map_err(|_| broken("invalid name"))?,
                 rack: rack.clone(),
                 s3: address.clone(),
                 rest: address.clone(),
@@ -104,8 +104,8 @@ impl Datacenter {
             datacenter.create(rng)?;
         }
         for counter in 1..=MIRRORS {
-            let source = DatacenterId::new(2).map_err(|_| broken("a datacenter"))?;
-            let volume = VolumeId::new(counter, source).map_err(|_| broken("a volume"))?;
+            let source = DatacenterId::new(2).map_err(|_| broken("invalid datacenter id"))?;
+            let volume = VolumeId::new(counter, source).map_err(|_| broken("invalid volume id"))?;
             let node = datacenter.any(rng);
             datacenter.commit(&Command::AssignMirrors { volumes: vec![volume], node })?;
             datacenter.commit(&Command::CompleteMirrors { node, volumes: vec![volume] })?;
@@ -115,9 +115,9 @@ impl Datacenter {
     }
 
     fn create(&mut self, rng: &mut Rng) -> Checked {
-        let code: ReplicaCode = CODES[rng.index(CODES.len())].parse().map_err(|_| broken("a code"))?;
+        let code: ReplicaCode = CODES[rng.index(CODES.len())].parse().map_err(|_| broken("invalid code"))?;
         let mut tree = Tree::default();
-        tree.add_datacenter(own(), "dc-a".parse().map_err(|_| broken("a name"))?);
+        tree.add_datacenter(own(), "dc-a".parse().map_err(|_| broken("invalid name"))?);
         for (id, node) in &self.nodes {
             let usable = Node { live: true, free_bytes: SIZE };
             tree.add_node(own(), &node.rack, *id, usable).map_err(|error| broken(error.to_string()))?;
@@ -176,7 +176,7 @@ impl Datacenter {
         }
     }
 
-    /// Nodes leave and return, are drained, and lose their disks; the datacenter that has the mirrored volumes is lost.
+    /// Nodes leave and return, are drained, and lose their disks; the owner of the mirrored volumes is lost.
     fn strike(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (id, now) = (self.any(rng), self.now);
         if self.nodes[&id].is_lost {

@@ -1,4 +1,4 @@
-//! The replicas of a volume that has two replicas in its datacenter, one on each node: the shipped state machines of
+//! Simulates a volume with two replicas in its datacenter, one on each node. It runs the production state machines of
 //! `meridian-volume-replicas` over models of files, syncs and calls. Sealing of such a volume is in `sealing`.
 //!
 //! Bytes are counted and never stored. Invariants: a file contains what was synced, and a crash keeps all or nothing of
@@ -92,7 +92,7 @@ pub struct Replicas {
     batches: BTreeMap<u64, u64>,
     sent: BTreeMap<u64, Sent>,
     pub seal: Option<Sealing<Sown>>,
-    /// Control seals the volume.
+    /// Control has decided to seal the volume.
     pub given_up: bool,
 }
 
@@ -332,7 +332,7 @@ impl World {
         self.tally.add("C2 what is committed is synced on every replica", 1);
         if let Some(behind) = replicas.files.iter().position(|file| !file.missing && file.durable < to) {
             let durable = replicas.files[behind].durable;
-            let what = format!("{volume:?} of {datacenter} commits {to}, and node {behind} has synced {durable}");
+            let what = format!("{volume:?} of {datacenter} commits {to}, but node {behind} has synced only {durable}");
             return Err(Violation::new("C2 (promise 1)", what));
         }
         replicas.files[node].committed = to;
@@ -348,7 +348,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets the operations of these needles use another volume.
+    /// Fails the uncommitted needles of a volume. Their operations retry on another volume.
     fn fail_needles(&mut self, datacenter: usize, volume: VolumeId) {
         let Some(replicas) = self.replicas(datacenter, volume) else { return };
         for (_, operation_index) in std::mem::take(&mut replicas.waiting) {
@@ -370,7 +370,7 @@ impl World {
             if let Some((to, _)) = file.writing.take().filter(|_| survives) {
                 file.durable = to;
             }
-            file.committed = file.committed * keeps / 2; // the length that a journal can prove may decrease
+            file.committed = file.committed * keeps / 2; // a crash may lower the known committed length
             if is_primary {
                 replicas.primary = None;
                 replicas.sent.clear();
@@ -408,9 +408,9 @@ impl World {
         Ok(())
     }
 
-    /// Wipes a disk: all its replicas are lost, except those of volumes that are being sealed. For these, the wiped
-    /// replica may be the only one that has responded, with bytes that no other report contains: this would be two
-    /// failures at the same time.
+    /// Wipes a disk: all its replicas are lost, except those of volumes that are being sealed. There the wiped replica
+    /// may be the only one that answered the fence request, and may have reported bytes that the other replica does not
+    /// have. Wiping it would be a second simultaneous failure.
     pub fn wipe_replicas(&mut self, datacenter: usize, node: usize) {
         let mut wiped = Vec::new();
         for volume in self.datacenters[datacenter].registry.volumes.values_mut() {

@@ -107,7 +107,7 @@ fn drive(world: &mut World) -> Checked<u64> {
                 world.operations.iter().filter(|operation| operation.state == crate::workload::State::Running);
             let (count, first) = (running.clone().count(), running.clone().next());
             let lag = world.lag(SAFETY_MS)?;
-            let what = format!("after {LIVENESS_MS_MAX} ms without faults: {lag:?}, {count} operations run: {first:?}");
+            let what = format!("after {LIVENESS_MS_MAX} ms without faults: {lag:?}, {count} still running: {first:?}");
             return Err(Violation::new("C8", what));
         }
     }

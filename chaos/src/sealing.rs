@@ -1,10 +1,10 @@
 //! Sealing of a volume with two replicas, with the shipped `Sealing`; the simulation's counterpart of control and of
 //! `node/volume-replicas` (seal-keeps-acknowledged).
 //!
-//! Control sends a fence request to both nodes; some requests are lost. It decides with the responses that arrive.
-//! Without a complete replica the volume stays *sealing*, and control retries. Invariants: a replica records the epoch
-//! after its write in progress has ended, and only then reports its length; everything that was committed is below the
-//! sealed length.
+//! The control group sends a fence request to both nodes; some requests are lost. It decides with the responses that
+//! arrive. Without a complete replica the volume stays *sealing*, and control retries. Invariants: a replica records
+//! the epoch after its write in progress has ended, and only then reports its length; everything that was committed is
+//! below the sealed length.
 
 use meridian_types::{NodeId, VolumeId};
 use meridian_volume_replicas::protocol::primary::Event as PrimaryEvent;
@@ -86,7 +86,7 @@ impl World {
         if !self.datacenters[datacenter].nodes[node].alive {
             return Ok(());
         }
-        // When a write ends, a held batch may be written next.
+        // Loop, because the end of one write may start the write of a queued batch.
         while self.has_write(datacenter, volume, node) {
             self.end_write(datacenter, volume, node)?;
         }

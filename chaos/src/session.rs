@@ -1,11 +1,12 @@
-//! Clients that move between datacenters and carry a causal token (session-waits-for-token): the shipped record, its
-//! text, and a shell's wait for W_meta of the origins in it.
+//! Clients that move between datacenters and carry a causal token (session-waits-for-token): this tests the production
+//! `CausalToken` and its text form. A request waits until W_meta of each origin in its token has reached that origin's
+//! stamp.
 //!
 //! C5: in every datacenter that admits a session, a read of a key returns the version that the session has seen or a
 //! greater one. This also holds if the session learnt of the version from another session. The session's writes win
 //! over the versions that it has seen.
 //!
-//! Invariants: the expected minimum stamps come from responses and never from the token; a restored disk ends all
+//! Invariants: the expected minimum stamps come from responses and never from the token; restoring a disk ends all
 //! sessions, because the lost writes can't be shown again.
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use crate::{Checked, DATACENTERS, Violation};
 
 /// Number of sessions in a run.
 const SESSIONS: usize = 3;
-/// How long a datacenter lets a session wait, and the interval of its checks.
+/// How long a request may wait for the writes in its token, and the interval of its checks.
 const WAIT_MS_MAX: u64 = 5_000;
 const LOOK_MS: u64 = 25;
 /// Pause between a session's response and its next request.
@@ -111,7 +112,7 @@ impl World {
         let wanted = match self.sessions[session].token.as_deref().map(CausalToken::from_text) {
             None => CausalToken::new(),
             Some(Ok(wanted)) => wanted,
-            Some(Err(error)) => return Err(Violation::new("C5", format!("an own token is refused: {error}"))),
+            Some(Err(error)) => return Err(Violation::new("C5", format!("a session's own token is rejected: {error}"))),
         };
         if !self.shows(datacenter, &wanted)? {
             if self.now_ms >= until_ms {
@@ -181,7 +182,7 @@ impl World {
         let floor = self.sessions[session].floors.get(&key).copied();
         if shown < floor {
             let token = &self.sessions[session].token;
-            let what = format!("session {session} saw {floor:?} of {key:?}, and {shown:?} in {datacenter} ({token:?})");
+            let what = format!("session {session} saw {floor:?} of {key:?}, then {shown:?} in {datacenter}: {token:?}");
             return Err(Violation::new("C5", what));
         }
         if let Some(shown) = shown {
@@ -235,7 +236,7 @@ impl World {
         let key = self.operations[operation_index].key;
         let subject = &mut self.sessions[session];
         if let Some(floor) = subject.floors.get(&key).filter(|floor| **floor >= stamp) {
-            let what = format!("session {session} saw {floor} of {key:?}, and its write there is {stamp}");
+            let what = format!("session {session} saw {floor} of {key:?}, but its later write got stamp {stamp}");
             return Err(Violation::new("C5", what));
         }
         subject.raise(key, stamp);

@@ -1,11 +1,12 @@
-//! Stable times in the simulation: members exchange their committed reports, each computes with the shipped
-//! `StableView` the times that all members have reached, and commits them in its groups; the simulation's counterpart
-//! of `stable` in `node/replication`. It also lets the third datacenter join late (silent-member-counts-zero).
+//! Stable times in the simulation: members exchange their committed reports. Each member uses the production
+//! `StableView` to compute the times that all members have reached, and commits them in its groups. This is the
+//! simulation's counterpart of `stable` in `node/replication`. It also lets the third datacenter join late
+//! (silent-member-counts-zero).
 //!
 //! Invariants: a view starts at the locally committed times, and its reports do not survive a crash. A joining
-//! datacenter starts only after every member counts it, and serves clients only once it has everything that the members
-//! had: earlier writes would be concurrent with rows that the members have removed. Nothing is reclaimable before its
-//! successor is durable wherever it must be (reclaim-after-all-members).
+//! datacenter starts only after every member includes it in the stable times. It serves clients only once it has
+//! everything that the members had. Otherwise its writes would be concurrent with rows that the members have already
+//! removed. Nothing is reclaimable before its successor is durable wherever it must be (reclaim-after-all-members).
 
 use meridian_index::{Command, queries};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
@@ -104,7 +105,8 @@ impl World {
                     let mirror = self.datacenters[holder].mirrors.get(volume);
                     if member && mirror.is_none_or(|mirror| !mirror.holds(span)) {
                         let what = format!(
-                            "{:?} of {place:?} may be reclaimed at {released:?}, and bytes {span:?} of {volume:?} are not in {holder}",
+                            "{:?} of {place:?} may be reclaimed at {released:?}, but its successor's bytes \
+                             {span:?} of {volume:?} are not in {holder}",
                             row.key
                         );
                         return Err(Violation::new("C12 (reclaim-after-all-members)", what));
@@ -154,7 +156,7 @@ impl World {
 
     /// Whether a datacenter serves clients. It does not before it has joined and caught up.
     pub fn serves(&mut self, datacenter: usize) -> bool {
-        // A source with restored disks may be held permanently.
+        // Do not wait for a source with restored disks, because its stream may be held permanently.
         let others: Vec<usize> =
             (0..DATACENTERS).filter(|other| *other != datacenter && !self.datacenters[*other].restored).collect();
         let subject = &mut self.datacenters[datacenter];

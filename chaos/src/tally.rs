@@ -1,5 +1,5 @@
-//! Counts how often each fault occurred and each checker ran. A run in which one of them never did has proved less than
-//! it claims. Invariant: every name is listed here, so that a zero is visible.
+//! Counts how often each fault occurred and each checker ran. A count of zero means that the runs did not test that
+//! case. Invariant: every name is listed here, so that a zero is visible.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -60,7 +60,7 @@ pub const FAULTS: &[&str] = &[
     "webhook: the leader is replaced",
 ];
 
-/// Checkers, and the operations that they need.
+/// Checkers, and the events that give them something to check.
 pub const CHECKS: &[&str] = &[
     "C2 acknowledged <= winner, at the end",
     "C2 row is the greatest applied, each commit",

@@ -1,9 +1,9 @@
 //! A model of volumes and mirrors: appends with offsets and stamps, a committed offset, a closed timestamp, and how far
 //! a mirror's bytes are durable. Bytes are counted, never stored.
 //!
-//! Invariants: nothing beyond `committed` is served (committed-bytes-only); everything stamped at or below `closed` is
-//! below `committed`, and no append gets a stamp at or below it (closed-before-watermark); a crash truncates the volume
-//! to `committed`.
+//! Invariants: nothing beyond `committed` is served (committed-bytes-only); every needle stamped at or below `closed`
+//! lies within the `committed` length, and no append gets a stamp at or below `closed` (closed-before-watermark); a
+//! crash truncates the volume to `committed`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -31,7 +31,7 @@ pub struct Volume {
     appended: u64,
     pub committed: u64,
     last_stamp: Timestamp,
-    /// The greatest timestamp that appends were closed through.
+    /// The greatest timestamp passed to `close_through`. New appends must be stamped above it.
     close_target: Timestamp,
     full: bool,
     pub sealed: bool,
@@ -112,7 +112,7 @@ impl Volume {
         self.close_target = self.close_target.max(at);
     }
 
-    /// The closed timestamp: everything stamped at or below it is below `committed`.
+    /// The closed timestamp: every needle stamped at or below it lies within the `committed` length.
     fn closed(&self) -> Timestamp {
         match self.unsynced.first() {
             Some((_, stamp)) => self.close_target.min(Timestamp::from_raw(stamp.raw() - 1)),
@@ -120,8 +120,8 @@ impl Volume {
         }
     }
 
-    /// The primary loses power: unsynced bytes, which were never acknowledged, are lost. `seal`: control seals the
-    /// volume.
+    /// The primary loses power: unsynced bytes, which were never acknowledged, are lost. With `seal`, the volume is
+    /// also sealed.
     pub fn crash(&mut self, seal: bool) {
         self.unsynced.clear();
         self.appended = self.committed;

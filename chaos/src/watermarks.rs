@@ -1,5 +1,5 @@
-//! The probe: at regular intervals it assumes the loss of every datacenter, one after the other, and compares what
-//! would be lost with the watermarks that the others report (C12). It also ends the run when everything is fully
+//! The probe runs at regular intervals. For each datacenter, it determines which writes would be lost with it, and
+//! compares them with the watermarks that the others report (C12). It also ends the run when everything is fully
 //! replicated.
 //!
 //! Invariant: a probe changes nothing except the reports.
@@ -34,7 +34,7 @@ impl World {
         Ok(())
     }
 
-    /// Computes the report on a source that a datacenter commits.
+    /// Computes and records a datacenter's W_meta and W_data for one source.
     fn report_watermarks(&mut self, datacenter: usize, source: usize) -> Checked {
         if !self.datacenters[datacenter].nodes[DRIVER].alive {
             return Ok(());

@@ -24,7 +24,7 @@ use crate::{Checked, Violation};
 /// Number of worlds per seed, and of steps with faults per world.
 const WORLDS: u32 = 12;
 const STEPS: u32 = 400;
-/// Steps without faults until everything has arrived.
+/// Number of steps without faults after which all events must have arrived.
 const STEPS_TO_END_MAX: u32 = 5_000;
 const KEYS: u64 = 4;
 const BUCKET: BucketId = BucketId([7; 16]);
@@ -138,9 +138,9 @@ impl World {
                     Ok(())
                 }
                 [Outcome::Stored { .. } | Outcome::Deleted { .. }] => Ok(()),
-                other => Err(broken(format!("{other:?} to a proposal"))),
+                other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
             },
-            other => Err(broken(format!("{other:?} to a proposal"))),
+            other => Err(broken(format!("unexpected response {other:?} to a proposal"))),
         }
     }
 

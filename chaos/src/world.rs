@@ -177,7 +177,7 @@ pub struct World {
     pub converged: bool,
     /// When all links, disks and clocks were healed.
     pub healed_at_ms: Option<u64>,
-    /// The furthest that a clock was ahead when its guard accepted it.
+    /// The largest lead over true time of any clock that its guard accepted.
     pub believed_offset_ms_max: i64,
     pub disk_copies: BTreeMap<usize, DiskCopy>,
     /// By call.

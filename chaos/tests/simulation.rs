@@ -32,7 +32,7 @@ fn short_run() {
         let report = must(run_seed(seed, Options::default()));
         if single.is_some() || seed % REPEATED_EVERY == 0 {
             let again = must(run_seed(seed, Options::default()));
-            assert_eq!(again.trace, report.trace, "seed {seed} does not decide everything");
+            assert_eq!(again.trace, report.trace, "seed {seed} is not deterministic");
         }
         healing_ms_max = healing_ms_max.max(report.healing_ms);
         tally.absorb(&report.tally);
@@ -40,11 +40,11 @@ fn short_run() {
     println!("{tally}");
     let count = range.count();
     println!(
-        "{count} seeds in {:.1?}; everything everywhere {healing_ms_max} ms after heal at the latest",
+        "{count} seeds in {:.1?}; fully replicated at most {healing_ms_max} ms after the last fault",
         started.elapsed()
     );
     let zeros = tally.zeros();
-    assert!(single.is_some() || seeds < SEEDS_FOR_EVERYTHING || zeros.is_empty(), "never in {count} seeds: {zeros:?}");
+    assert!(single.is_some() || seeds < SEEDS_FOR_EVERYTHING || zeros.is_empty(), "unused in {count} seeds: {zeros:?}");
 }
 
 #[test]
@@ -52,13 +52,13 @@ fn every_planted_bug_is_detected() {
     for bug in PlantedBug::all() {
         let options = Options { bug: Some(bug), ..Options::default() };
         let found = (0..SEEDS_FOR_A_BUG).find_map(|seed| run_seed(seed, options.clone()).err());
-        let failure = found.unwrap_or_else(|| panic!("{bug:?} passes {SEEDS_FOR_A_BUG} seeds"));
+        let failure = found.unwrap_or_else(|| panic!("{bug:?} was not detected in {SEEDS_FOR_A_BUG} seeds"));
         println!("{bug:?}: seed {} at {} ms: {:.200}", failure.seed, failure.at_ms, failure.what);
         must(run_seed(failure.seed, Options::default())); // the same seed passes without the bug
     }
 }
 
-/// More proposals than fit into one command waited for a leader, and the simulation's own shell lost the rest of them.
+/// Regression test. When more proposals waited for a leader than fit into one command, the simulation lost the rest.
 #[test]
 fn proposals_queued_without_a_leader_all_get_responses() {
     must(run_seed(389, Options::default()));

@@ -123,7 +123,7 @@ mod tests {
     fn each_reason_has_its_own_count_and_name() {
         let counters = GossipCounters::default();
         for (index, reason) in DropReason::ALL.into_iter().enumerate() {
-            assert_eq!(reason as usize, index, "{reason:?} counts in its own place");
+            assert_eq!(reason as usize, index, "{reason:?} is out of order in `ALL`");
             for _ in 0..=index {
                 counters.count_dropped(reason);
             }

@@ -67,7 +67,7 @@ impl GossipKeys {
         *known = (known.0 + 1, std::iter::once(first).chain(others).collect());
     }
 
-    /// The keys, and how often they were replaced.
+    /// The number of replacements so far, and the current keys.
     pub(crate) fn get(&self) -> (u64, Arc<[GossipKey]>) {
         self.0.read().clone()
     }

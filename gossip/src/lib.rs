@@ -1,5 +1,6 @@
-//! Membership inside a datacenter: which nodes are alive, where they are, and what each reports about itself. chitchat
-//! implements it, over UDP datagrams that this crate seals with the cluster's gossip key.
+//! Membership inside a datacenter: which nodes are alive, where they are, and what each reports about itself. The
+//! `chitchat` crate implements the protocol. This crate seals (encrypts and authenticates) its UDP datagrams with the
+//! cluster's gossip key.
 //!
 //! Gossip is advisory; only the control group decides. Nothing here is durable and nothing durable may depend on it.
 //!

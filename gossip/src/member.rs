@@ -33,9 +33,9 @@ pub struct Member {
 /// Why a value was not set.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    #[error("a gossip key has 1 to {KEY_LENGTH_MAX} bytes, {key:?} has {got}")]
+    #[error("a gossip key must have 1 to {KEY_LENGTH_MAX} bytes, but {key:?} has {got}")]
     KeyLength { key: String, got: usize },
-    #[error("a gossip value has at most {VALUE_LENGTH_MAX} bytes, that of {key} has {got}")]
+    #[error("a gossip value may have at most {VALUE_LENGTH_MAX} bytes, but the value of {key} has {got}")]
     ValueLength { key: String, got: usize },
     #[error("a node has at most {KEYS_MAX} gossip keys, {key} is one too many")]
     TooManyKeys { key: String },

@@ -42,7 +42,7 @@ const DEAD_AFTER_MEAN_INTERVALS: f64 = 12.0;
 const HEARTBEATS_KEPT: usize = 128;
 /// A pause of more than this many intervals counts as a failure and is not a sample of the mean.
 const SAMPLE_INTERVALS_MAX: u32 = 10;
-/// A dead node is forgotten after 15 minutes: until then its entry is part of every message.
+/// A dead node is forgotten after 15 minutes. Until then its entry is part of every message.
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(15 * 60);
 /// How often the list of members is refreshed even without a change notification from chitchat, which sends none when
 /// it forgets a dead node.
@@ -176,7 +176,7 @@ impl ChitchatMembership {
     pub async fn shutdown(&self) {
         let keeper = self.keeper.lock().take();
         if let Some(Keeper { stop, task }) = keeper {
-            // An error of either means that the task has already ended, which it has logged.
+            // Either call fails only if the task has already ended. The task has logged the reason.
             let _ = stop.send(());
             let _ = task.await;
         }
@@ -245,7 +245,7 @@ async fn keep(
         tokio::select! {
             _ = &mut stopped => break, // stopped, or the membership was dropped
             outcome = &mut ended => {
-                error!(?outcome, "gossip has ended by itself; this node sees no other as alive until it restarts");
+                error!(?outcome, "gossip stopped unexpectedly; all nodes appear down until this node restarts");
                 publish.send_modify(|members| members.iter_mut().for_each(|member| member.live = false));
                 return;
             }
@@ -286,7 +286,7 @@ fn list(chitchat: &Chitchat) -> Vec<Member> {
     let mut members: BTreeMap<(DatacenterId, NodeId), Member> = BTreeMap::new();
     for (id, state) in chitchat.node_states() {
         let Some((datacenter, node, name)) = parse_node_id(&id.node_id) else {
-            warn!(node_id = %id.node_id, "gossip names a node that can't be one");
+            warn!(node_id = %id.node_id, "ignoring a gossip member with an invalid node id");
             continue;
         };
         let member = Member {

@@ -8,11 +8,12 @@
 //! ```
 //!
 //! Everything but the nonce is under the seal: an outsider learns neither which nodes communicate nor how often a node
-//! has started. The version is first in the header, so that a later one may order the rest differently. A message that
-//! does not fit one datagram is sent in parts, each with its own seal and sequence.
+//! has started. The version is first in the header, so that later versions may change the remaining fields. A message
+//! that does not fit one datagram is sent in parts, each with its own seal and sequence.
 //!
-//! It reads no clock: the time is passed in. Invariants: the checks run in the order of `DropReason`, the cheap ones
-//! first, and nothing is trusted before the seal is opened; a sequence is never reused within one boot of a node.
+//! This module reads no clock: the time is passed in. Invariants: the checks run in the order of `DropReason`, the
+//! cheap ones first, and nothing is trusted before the seal is opened; a sequence is never reused within one boot of a
+//! node.
 
 use std::collections::BTreeMap;
 
@@ -110,7 +111,7 @@ fn aead(key: &GossipKey) -> LessSafeKey {
 pub(crate) enum SealError {
     #[error("a gossip message of {size_bytes} bytes is above the limit of {MESSAGE_SIZE_MAX}")]
     TooLarge { size_bytes: usize },
-    #[error("the system gives no randomness")]
+    #[error("the system's random number generator failed")]
     Randomness,
 }
 
@@ -179,7 +180,7 @@ impl Sealer {
 /// The state of a sender: its window, and a message of which parts are still missing.
 struct SenderState {
     window: ReplayWindow,
-    /// The datagram count at its last datagram, to find the sender that has been silent longest.
+    /// The value of `Opener::taken` at this sender's last datagram. The sender with the lowest value is evicted first.
     last: u64,
     pending: Option<Pending>,
 }

@@ -46,7 +46,7 @@ impl SealedTransport {
 #[async_trait]
 impl Transport for SealedTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let socket = self.0.lock().take().context("the gossip socket is opened once")?;
+        let socket = self.0.lock().take().context("the gossip socket was already opened")?;
         Ok(Box::new(socket))
     }
 }

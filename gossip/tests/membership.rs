@@ -123,7 +123,7 @@ async fn a_member_of_another_cluster_or_with_a_wrong_clock_is_ignored() {
     assert_eq!(first.members().len(), 1);
 }
 
-/// Captures a datagram that a member really sent to our socket as its seed. The member has stopped since, so that any
+/// Starts a member with our socket as its seed, and captures its first datagram. Then stops the member, so that any
 /// later datagram from it is a replay. Returns the socket too.
 async fn capture(node: u32, boot_counter: u64) -> (UdpSocket, Vec<u8>) {
     let ear = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -181,7 +181,7 @@ async fn bad_datagrams_are_counted_and_ignored() {
 
     // The gossip task is still running.
     let friend = start(config(3, 1, &[target.address()])).await;
-    until(&target, "a friend after all that", |members| live_nodes(members) == [1, 3]).await;
+    until(&target, "a new member after the bad datagrams", |members| live_nodes(members) == [1, 3]).await;
     until(&friend, "the target", |members| live_nodes(members) == [1, 3]).await;
 }
 

@@ -30,7 +30,7 @@ enum Host {
 
 /// Why a text is not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no address: write host:port, such as 127.0.0.1:9000, [::1]:9000 or node-1.example:9000")]
+#[error("{text:?} is not an address: write host:port, such as 127.0.0.1:9000, [::1]:9000 or node-1.example:9000")]
 pub struct AddressError {
     text: String,
 }

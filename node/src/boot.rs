@@ -33,20 +33,23 @@ use crate::server::{JOIN_WAIT_MS_MAX, replication_config};
 /// The pause between two rounds of requests.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
 
-/// What to do when nodes do not come back.
-const START_ANOTHER: &str = "this node's disk is empty, and no other datacenter responds that could say whether it was \
-    lost: start another datacenter";
+/// Advice for the operator when awaited nodes do not respond.
+const START_ANOTHER: &str = "this node's disk is empty; only another datacenter can determine whether the disk was \
+    lost, and none of those that could know responds: start another datacenter";
 const RESTART_GROUPS: &str = "if they are lost for good, see `meridian repair restart-groups --help`";
-const START_EMPTY: &str = "all disks of this datacenter that have responded are empty; if those of the others are \
-    lost, too, start these nodes with empty ones, and the datacenter gets its data back from the other datacenters";
+const START_EMPTY: &str = "all disks of this datacenter that have responded are empty; if the disks of the \
+    remaining nodes are lost too, start those nodes with empty disks, and the datacenter gets its data back from the \
+    other datacenters";
 
-/// How long a node with an empty disk waits for a datacenter that can remember it, unless all have responded. After
-/// that it assumes that its datacenter is new, but only if `init` has said so (`founders-bootstrap`).
+/// How long a node with an empty disk waits for a response from a datacenter that might remember it. The wait ends
+/// early if all datacenters have responded. After the wait, the node assumes that its datacenter is new, but only if
+/// `init` has left the founding mark (`founders-bootstrap`).
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
 
-/// Lost nodes that return together could otherwise act as their datacenter, which has continued without them.
-const REMOVED: &str = "the other nodes do not accept this one: it was removed from its datacenter, and can't come back; \
-    its disk is left as it is";
+/// The error with which a removed node stops. If removed nodes could start, several of them could together act as their
+/// datacenter, which has continued without them.
+const REMOVED: &str = "the other nodes do not accept this one: it was removed from its datacenter, and can't come \
+    back; its disk is left as it is";
 
 /// How long all other nodes must refuse this one before it gives up.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
@@ -75,7 +78,8 @@ impl OwnDisk {
         Self { datacenter, store, is_confirmed, booting: Arc::new(Mutex::new(booting)) }
     }
 
-    /// Passes on what this node has learned: all nodes that found a datacenter again must use the same cluster map.
+    /// Makes the learned cluster map and incarnation available to other booting nodes. All nodes that found a
+    /// datacenter again must use the same map.
     fn learned(&self, map: Option<DatacenterMap>, founding: Option<Incarnation>) {
         *self.booting.lock() = Booting { map, founding };
     }
@@ -93,7 +97,7 @@ impl OwnDisk {
             let view = store.view(GroupId::CONTROL);
             let remembered = meridian_control::remembered_boot(&view, own, (peer.datacenter, peer.node));
             let remembered = remembered.unwrap_or_else(|error| {
-                tracing::error!(%error, "read what is remembered of a node");
+                tracing::error!(%error, "read the recorded boot of a node");
                 None
             });
             let disk = if is_confirmed.load(Ordering::Relaxed) { DiskState::Intact } else { DiskState::Unused };
@@ -128,7 +132,7 @@ impl OwnDisk {
 pub struct ConfirmedBoot {
     /// The logs of the datacenter continue under a new incarnation.
     pub renewal: Option<Renewal>,
-    /// Groups that are new here are joined, and never founded.
+    /// Whether the datacenter's raft groups already exist. If so, this node joins them and never founds them.
     pub has_groups: bool,
 }
 
@@ -136,7 +140,7 @@ pub struct ConfirmedBoot {
 enum Founding {
     /// The datacenter is not founded again, or that was decided earlier.
     No,
-    /// All disks that have responded are empty.
+    /// All nodes that have responded have empty disks. The decision waits for these nodes.
     Awaits(BTreeSet<NodeId>),
     Again(RememberedBoot),
 }
@@ -267,12 +271,13 @@ pub async fn confirm(
     }
 }
 
-/// Called once the datacenter is founded. If this disk is lost later, this node must not found the datacenter alone.
+/// Removes the founding mark once the datacenter is founded. Otherwise, if this disk were lost later, this node could
+/// found the datacenter again by itself.
 fn forget_founding(mark: &Path) {
     match std::fs::remove_file(mark) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            tracing::warn!(%error, file = %mark.display(), "delete this file: with it, a node whose disk was lost may take \
-                its datacenter for new");
+            tracing::warn!(%error, file = %mark.display(), "delete this file: while it exists, a node whose disk was \
+                lost may assume that its datacenter is new");
         }
         Ok(()) | Err(_) => {}
     }

@@ -212,7 +212,7 @@ pub struct NewNodeArgs {
     /// The host name or IP address for clients in ready.json, if it differs.
     #[arg(long, value_name = "HOST")]
     pub public_address: Option<String>,
-    /// The first of the node's five ports. Default: behind those of the other nodes on the same host.
+    /// The first of the node's five ports. Default: after the ports of the other nodes on the same host.
     #[arg(long)]
     pub port: Option<u16>,
     /// Change nothing, and show what would move.
@@ -248,12 +248,13 @@ pub struct ReplaceNodeArgs {
 pub enum RepairCommand {
     /// Show what is missing, what is being copied, and how long it takes.
     Status,
-    /// Start no further copies. Running ones end.
+    /// Start no further copies. Running copies are finished.
     Pause,
     /// Continue after a pause.
     Resume,
-    /// Let a datacenter go on from its last node, when all of its other nodes are lost for good. Run this on the node
-    /// that is left, while it is stopped. It takes back what other datacenters have, and lists what may be lost.
+    /// Restart a datacenter from its only surviving node, when all of its other nodes are lost for good. Run this on
+    /// that node, while it is stopped. It recovers the writes that other datacenters have, and lists the writes that
+    /// may be lost.
     RestartGroups(RestartGroupsArgs),
 }
 
@@ -268,7 +269,7 @@ pub struct RestartGroupsArgs {
     /// The names of all other nodes of the datacenter. They are never accepted again.
     #[arg(long, value_delimiter = ',', value_name = "NODE,NODE", required = true)]
     pub lost: Vec<String>,
-    /// Other datacenters that can't be reached. What only they have received is given up in this one.
+    /// Other datacenters that can't be reached. Writes that only they have received are not recovered here.
     #[arg(long, value_delimiter = ',', value_name = "DC,DC")]
     pub without: Vec<String>,
     /// Change nothing, and show what may be lost.
@@ -300,8 +301,8 @@ pub struct VerifyArgs {
     pub all: bool,
 }
 
-/// Shards run on several processors at once; more shards than processors only make the log entries of each shard
-/// smaller.
+/// The default number of partitions for `meridian dev`. Partitions run in parallel. More partitions than processors add
+/// no parallelism and only make each partition's log entries smaller.
 fn dev_partitions() -> u16 {
     const PARTITIONS_MAX: usize = 16;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
@@ -346,13 +347,19 @@ pub enum ReplicationCommand {
     /// or no response.
     Status {
         /// Repeat until Ctrl-C, every second or at the given interval, such as 5s.
-        #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "1s", value_parser = parse_interval)]
+        #[arg(
+            long,
+            value_name = "INTERVAL",
+            num_args = 0..=1,
+            default_missing_value = "1s",
+            value_parser = parse_interval
+        )]
         watch: Option<Duration>,
     },
     /// Wait until other datacenters have received the writes made so far. Exit code 2 on a timeout.
     Wait(WaitArgs),
-    /// Show how far the datacenters were compared with each other, and what differed, by key. Exit code 1 while
-    /// something differs.
+    /// Show the progress of the comparison between datacenters, and the keys that differ. Exit code 1 while something
+    /// differs.
     Verify(CompareArgs),
     /// List the writes that have not arrived in a datacenter, by key. The oldest are listed first.
     Backlog(BacklogArgs),
@@ -396,7 +403,7 @@ pub struct ConflictsArgs {
     /// Only conflicts in this bucket.
     #[arg(long)]
     pub bucket: Option<String>,
-    /// Only writes of this period until now, such as 30m or 24h.
+    /// Only writes that are newer than this age, such as 30m or 24h.
     #[arg(long, value_name = "AGE", value_parser = parse_duration)]
     pub since: Option<Duration>,
     /// Continue after this token, which the previous call printed.
@@ -414,11 +421,11 @@ const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
-    /// `now` for everything that was acknowledged before this command, or the `x-meridian-token` of a response for
-    /// what that response showed.
+    /// The writes to wait for: `now` for all that were acknowledged before this command, or the `x-meridian-token` of a
+    /// response for those that the response reflects.
     #[arg(long, default_value = "now")]
     pub until: String,
-    /// The datacenters that must have received it.
+    /// The datacenters that must have received the writes.
     #[arg(long = "in", value_delimiter = ',', value_name = "DC,DC", required = true)]
     pub destinations: Vec<String>,
     /// Only writes made in these datacenters. Default: all.

@@ -12,7 +12,7 @@ pub struct CompareArgs {
     /// Compare all rows and needles now, and wait for the result.
     #[arg(long)]
     pub now: bool,
-    /// Read all bytes of the volumes again as well. That takes hours if there are many.
+    /// Read all bytes of the volumes again as well. This can take hours.
     #[arg(long, requires = "now")]
     pub bytes: bool,
 }

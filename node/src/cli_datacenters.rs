@@ -10,15 +10,15 @@ use crate::cli::parse_duration;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum DatacenterCommand {
-    /// List the datacenters with their states, and how far one that joins has come.
+    /// List the datacenters with their states, and the progress of those that are joining.
     List,
     /// Add a datacenter to a running cluster: write the directories of its nodes and register it. It joins when its
     /// nodes are started.
     Add(AddDatacenterArgs),
     /// Remove a datacenter. The command ends when everything that it has is stored in other datacenters.
     Remove(RemoveDatacenterArgs),
-    /// Give up a datacenter that will never return. The others keep what any of them has received from it, and the
-    /// command lists what was lost. Each of them must confirm that it does not reach the datacenter.
+    /// Give up a datacenter that will never return. Writes that reached any other datacenter are kept, and the command
+    /// lists the writes that were lost. Every other datacenter must confirm that it can't reach the lost one.
     Forget(ForgetDatacenterArgs),
 }
 
@@ -46,7 +46,7 @@ pub struct AddDatacenterArgs {
     /// The host name or IP address for clients in ready.json, if it differs.
     #[arg(long, value_name = "HOST")]
     pub public_address: Option<String>,
-    /// The first port. Each node starts 10 ports after the previous one. Default: behind those of all other
+    /// The first port. Each node starts 10 ports after the previous one. Default: after the ports of all other
     /// datacenters.
     #[arg(long)]
     pub port_base: Option<u16>,
@@ -62,7 +62,7 @@ pub struct AddDatacenterArgs {
 pub struct RemoveDatacenterArgs {
     /// The name of the datacenter.
     pub name: String,
-    /// Keep a datacenter that is leaving.
+    /// Cancel the removal and keep the datacenter.
     #[arg(long)]
     pub cancel: bool,
     /// Change nothing, and show what is not stored elsewhere yet.

@@ -27,7 +27,7 @@ pub enum ImportCommand {
     Resume {
         /// The name of the import.
         name: String,
-        /// Remove here what is gone in the other store, however much that is.
+        /// Delete the versions here that were deleted in the other store, even if there are unusually many.
         #[arg(long)]
         accept_deletes: bool,
         /// The most bytes per second for each bucket, such as 100MiB. 0 is no limit.
@@ -77,7 +77,7 @@ pub struct SourceArgs {
     /// An access key that can read all buckets and their settings.
     #[arg(long, env = "SOURCE_ACCESS_KEY", value_name = "KEY", hide_env_values = true)]
     pub access_key: String,
-    /// Its secret key. Better in the environment, where other users of this machine do not see it.
+    /// Its secret key. Prefer the environment variable, which other users of this machine can't see.
     #[arg(long, env = "SOURCE_SECRET_KEY", value_name = "KEY", hide_env_values = true)]
     pub secret_key: String,
     /// The region of the other store.
@@ -100,10 +100,10 @@ pub struct StartArgs {
     /// The most bytes per second for each bucket, such as 100MiB. Default: no limit.
     #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "0", hide_default_value = true)]
     pub bandwidth: u64,
-    /// Write what clients write here to the other store, too, so that you can return to it.
+    /// Copy clients' writes back to the other store, so that you can return to it.
     #[arg(long)]
     pub write_back: bool,
-    /// Begin without counting first. The status can't say how long the import takes.
+    /// Begin without counting the objects first. The status then can't estimate the remaining time.
     #[arg(long)]
     pub no_count: bool,
 }

@@ -31,26 +31,25 @@ pub struct MountArgs {
     /// The datacenter of the ready file whose nodes are used first.
     #[arg(long, value_name = "DC")]
     pub datacenter: Option<String>,
-    /// Memory for bytes that were written and are not stored yet, of all open files together. Writers wait when it is
-    /// used.
+    /// Memory for written bytes that are not stored yet, shared by all open files. Writers wait when it is full.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..))]
     pub write_buffer_mib: u64,
-    /// Memory for bytes that were read.
+    /// Memory for the read cache.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u64).range(16..))]
     pub cache_mib: u64,
-    /// Large files are stored in parts of this size, of which a file has at most 10,000.
+    /// Large files are stored in parts of this size. A file has at most 10,000 parts.
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u64).range(5..=1024))]
     pub part_mib: u64,
     /// How long a request is repeated while no node responds. Then the operation fails with an I/O error.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
     pub retry_for: Duration,
-    /// The owner of files without one; by default the user who mounts.
+    /// The owner of files that have no stored owner. Default: the user who mounts.
     #[arg(long)]
     pub uid: Option<u32>,
-    /// The group of files without one.
+    /// The group of files that have no stored group.
     #[arg(long)]
     pub gid: Option<u32>,
-    /// Permissions that files without any do not have, in octal.
+    /// The umask for files that have no stored permissions, in octal.
     #[arg(long, value_name = "MASK", default_value = "022", value_parser = parse_octal)]
     pub umask: u32,
     /// Let other users than the one who mounts use the files, as far as their permissions allow it.
@@ -62,7 +61,7 @@ pub struct MountArgs {
     /// Do not run programs from the mount.
     #[arg(long)]
     pub no_exec: bool,
-    /// Return as soon as the files are there, and go on in the background.
+    /// Return as soon as the bucket is mounted, and keep running in the background.
     #[arg(long)]
     pub background: bool,
 }

@@ -27,7 +27,7 @@ pub enum RotateCommand {
         /// Make no new key. Remove the oldest one instead, once nothing is encrypted under it.
         #[arg(long)]
         retire: bool,
-        /// With `--retire`: do not wait for temporary credentials that were made under it; they end.
+        /// With `--retire`: do not wait until the temporary credentials of the old key expire. They become invalid.
         #[arg(long, requires = "retire")]
         end_sessions: bool,
     },
@@ -35,7 +35,7 @@ pub enum RotateCommand {
     Gossip {
         #[command(flatten)]
         args: RotateArgs,
-        /// Accept messages under older keys no longer.
+        /// Stop accepting messages that are encrypted with older keys.
         #[arg(long)]
         retire: bool,
     },

@@ -91,7 +91,8 @@ pub struct UserCreateArgs {
     /// A label for your own use.
     #[arg(long)]
     pub tenant: Option<String>,
-    /// The name or id of the user whose account it is. The new user belongs to it and can do only what policies allow.
+    /// The account that the new user belongs to, by the name or id of its owner. The new user can do only what policies
+    /// allow.
     #[arg(long, value_name = "ID")]
     pub account: Option<String>,
     /// Make the user an administrator, with access to all buckets and commands.
@@ -206,11 +207,11 @@ pub enum BucketCommand {
         /// The most objects that the bucket may store, or `none`. Old versions count too.
         #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
         quota_objects: Option<Limit>,
-        /// The most that may be lost with a datacenter, such as 30s, or `none`. While no other datacenter has
-        /// everything that is older, writes wait for a copy there.
+        /// The time span of the newest writes that may be lost with a datacenter, such as 30s, or `none`. While all
+        /// other datacenters are further behind than this, each write waits until another datacenter has a copy.
         #[arg(long, value_name = "AGE|none", group = "change", value_parser = parse_age_limit)]
         max_loss: Option<Limit>,
-        /// What happens to writes while that is exceeded and no other datacenter can be reached. Default: refuse.
+        /// What happens to writes while --max-loss is exceeded and no other datacenter can be reached. Default: refuse.
         #[arg(long, value_name = "refuse|accept", requires = "max_loss", value_parser = ["refuse", "accept"])]
         when_unreachable: Option<String>,
     },

@@ -53,7 +53,7 @@ impl AdminClient {
         Self::connect_among(connection, |_, _| true)
     }
 
-    /// `connect` to the datacenter of a node.
+    /// Like `connect`, but uses only the datacenter that contains `node`.
     pub fn connect_beside(connection: &ConnectionArgs, node: &str) -> Result<Self> {
         Self::connect_among(connection, |_, datacenter| datacenter.nodes.iter().any(|other| other.name == node))
     }
@@ -168,8 +168,8 @@ impl AdminClient {
         self.credentials = Credentials { access_key, secret_key: SecretKey::new(secret_key) };
     }
 
-    /// `post` of a request whose response is sealed under the secret key that signs it, because it has secrets.
-    /// `context` is the context with which the response was sealed.
+    /// Like `post`, for a response that contains secrets. The response is sealed under the secret key that signs the
+    /// request. `context` is the context with which the response was sealed.
     pub async fn post_sealed<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -272,7 +272,7 @@ impl AdminClient {
     }
 }
 
-/// The response of an endpoint to `/readyz`: the status and what is missing. It needs no keys.
+/// The response of an endpoint to `/readyz`: the status, and the reason if the node is not ready. It needs no keys.
 ///
 /// # Errors
 /// If the endpoint does not respond within `CALL_DEADLINE`.
@@ -317,8 +317,8 @@ pub fn find_ready(named: Option<&Path>) -> Result<ReadyFile> {
     }
     let defaults = [crate::dev::default_directory().join("ready.json"), PACKAGE_READY_FILE.into()];
     let Some(default) = defaults.iter().find(|path| path.exists()) else {
-        let advice = "no cluster is given: set --ready-file or MERIDIAN_READY_FILE to its ready.json, or --endpoint with \
-                    MERIDIAN_ACCESS_KEY and MERIDIAN_SECRET_KEY";
+        let advice = "no cluster is given: set --ready-file or MERIDIAN_READY_FILE to its ready.json, or \
+                    --endpoint with MERIDIAN_ACCESS_KEY and MERIDIAN_SECRET_KEY";
         return Err(UsageError(advice.to_owned()).into());
     };
     read_ready(default)

@@ -22,7 +22,7 @@ use meridian_wire::tls::server_name;
 use crate::address::{Address, AddressError};
 use crate::config::{Datacenter, Member, NodeConfig};
 
-/// The maps and the configuration that they add to.
+/// The committed cluster maps, combined with the configuration in `node.toml`.
 #[derive(Debug, Clone)]
 pub struct ClusterMap {
     own: DatacenterId,
@@ -123,7 +123,7 @@ impl ClusterMap {
                 Some(member) => nodes.push(Member { rack: node.addresses.info.rack.clone(), ..member.clone() }),
                 None => match member(node, is_own) {
                     Ok(member) => nodes.push(member),
-                    Err(error) => tracing::error!(node = %node.addresses.info.name, %error, "the cluster map"),
+                    Err(error) => tracing::error!(node = %node.addresses.info.name, %error, "invalid node address"),
                 },
             }
         }
@@ -208,7 +208,8 @@ impl ClusterMap {
         self.certificates_of(|id, _| is_forgotten(id), is_forgotten)
     }
 
-    /// The names in the certificates of some nodes in the cluster maps, and of all first nodes of some datacenters.
+    /// Certificate names of the nodes in the cluster maps that match `is_node_meant`, and of the initial nodes of the
+    /// datacenters that match `is_datacenter_meant`.
     fn certificates_of(
         &self,
         is_node_meant: impl Fn(DatacenterId, &MapNode) -> bool,
@@ -263,7 +264,7 @@ fn first_nodes(row: &DatacenterRow) -> Option<Datacenter> {
         Ok(nodes) if nodes.is_empty() => None,
         Ok(nodes) => Some(Datacenter { id: row.id, name: row.name.clone(), nodes }),
         Err(error) => {
-            tracing::error!(datacenter = %row.name, %error, "the row of a datacenter");
+            tracing::error!(datacenter = %row.name, %error, "the row of a datacenter has an invalid address");
             None
         }
     }
@@ -281,7 +282,7 @@ pub fn node_info(member: &Member) -> NodeInfo {
     }
 }
 
-/// A node of the map; `is_inside`: as the nodes of its own datacenter reach it.
+/// Converts a node of the map. With `is_inside`, it gets the addresses that are used within its own datacenter.
 fn member(node: &MapNode, is_inside: bool) -> Result<Member, AddressError> {
     let NodeAddresses { info, gossip, grpc_outside, bulk_outside } = &node.addresses;
     let (grpc, bulk) = if is_inside { (&info.grpc, &info.bulk) } else { (grpc_outside, bulk_outside) };

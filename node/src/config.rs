@@ -22,15 +22,15 @@ pub use traces::TracesSection;
 pub use webhooks::WebhookSection;
 
 pub const CONFIG_VERSION: u32 = 1;
-/// The file beside `node.toml` that says that the node belongs to a new datacenter. `init` writes it, and the node
+/// A marker file beside `node.toml`. It shows that the node belongs to a new datacenter. `init` writes it, and the node
 /// deletes it once it has started (`founders-bootstrap`).
 pub const FOUNDING_MARK: &str = "new-datacenter";
-/// A real day.
+/// The length of a calendar day. Tests configure shorter days.
 const DAY_SECONDS: u64 = 24 * 3600;
 const BUCKET_LOGS_SECONDS: u64 = 300;
 const LOG_RETAIN_BYTES: u64 = 64 << 30;
 const VERIFY_DAYS: u64 = 30;
-/// Clients and proxies wait at least 30 s for the head of a response.
+/// Clients and proxies wait at least 30 s for the response headers.
 const KEEP_ALIVE_MS: u64 = 5000;
 const KEEP_ALIVE_MS_MAX: u64 = 60_000;
 
@@ -75,10 +75,10 @@ pub struct NodeFile {
     /// TLS at the ports for clients (S3 and REST); without it they use plain HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_tls: Option<ClientTlsSection>,
-    /// A file with a line for each request at the ports for clients; without it there is none.
+    /// The access log, with one line per client request. Disabled if this section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLogSection>,
-    /// Where traces of requests are sent; without it there are none.
+    /// Where request traces are sent. Tracing is disabled if this section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traces: Option<TracesSection>,
     /// Addresses that receive events of buckets.
@@ -111,7 +111,7 @@ pub struct NodeSection {
     pub tls: PathBuf,
     /// Access keys and the gossip key; readable by its owner only; relative to this file.
     pub secrets: PathBuf,
-    /// The node announces no higher feature level, so that its datacenter can still be rolled back.
+    /// The highest feature level that the node announces. Set it to keep a rollback of the datacenter possible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<u16>,
     /// The node was added to a running datacenter (`meridian node add`), and never founds one.
@@ -131,7 +131,7 @@ pub struct LimitsSection {
     pub cache_mib: usize,
     /// Write buffers of the metadata store; shared by all nodes of one process.
     pub write_buffers_mib: usize,
-    /// Memory for object bytes of clients that move them quickly.
+    /// Memory for buffering the object data of fast clients.
     pub chunk_budget_mib: usize,
     /// Connections at the S3 port.
     pub s3_connections_max: usize,
@@ -160,13 +160,15 @@ impl Default for LimitsSection {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimingSection {
-    /// A remote stamp that is further ahead is held back. A node whose clock is further off refuses writes.
+    /// Maximum clock skew. A replicated mutation whose stamp is further in the future is held back. A node whose clock
+    /// is off by more refuses writes.
     pub clock_skew_ms_max: u64,
     pub raft_heartbeat_ms: u64,
     pub raft_election_ms_min: u64,
     pub raft_election_ms_max: u64,
     pub gossip_interval_ms: u64,
-    /// A datacenter that lags more than this is shown with a warning. Beyond the next limit, it is shown as critical.
+    /// A datacenter that lags more than this is shown with a warning. Beyond `lag_critical_ms`, it is shown as
+    /// critical.
     pub lag_warn_ms: u64,
     pub lag_critical_ms: u64,
     /// After a node has been silent this long, other nodes take over its duties for new data.
@@ -212,7 +214,7 @@ impl Default for TimingSection {
     }
 }
 
-/// Older releases do not know the setting.
+/// The default is not written to the file, because older releases would reject the unknown key.
 fn is_verify_days_default(days: &u64) -> bool {
     *days == VERIFY_DAYS
 }
@@ -230,7 +232,8 @@ pub struct ReplicationSection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogSection {
-    /// The log that a datacenter keeps for others is trimmed at this size while one of them is unreachable.
+    /// Maximum size of the log that a datacenter keeps for an unreachable datacenter. Beyond this size the log is
+    /// trimmed.
     pub retain_bytes: u64,
 }
 
@@ -250,7 +253,7 @@ impl LogSection {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LifecycleSection {
-    /// How long a day of a rule is; shorter ones are for tests.
+    /// The length of a day in lifecycle rules. Tests use shorter days.
     pub day_seconds: u64,
 }
 
@@ -271,8 +274,8 @@ pub struct S3Section {
     pub bucket_logs_seconds: u64,
     /// Accepts requests, presigned URLs and forms that are signed with Signature Version 2.
     pub signature_v2: bool,
-    /// How long a copy or a CompleteMultipartUpload may work before its response begins, and how often a space follows
-    /// then.
+    /// How long a copy or a CompleteMultipartUpload may run before the node starts the response. After that, the node
+    /// sends a space at this interval to keep the connection open.
     pub keep_alive_ms: u64,
 }
 
@@ -301,7 +304,7 @@ pub struct RestSection {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BlobAuthSetting {
-    /// Clients with a signature or the token of the assignment.
+    /// Clients that sign the request, or send the token that `/dir/assign` returned.
     #[default]
     Token,
     /// Every client that reaches the port.
@@ -321,7 +324,7 @@ pub struct ClientTlsSection {
     pub further: Vec<ClientIdentitySection>,
 }
 
-/// A certificate for further names.
+/// An additional certificate, for other host names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientIdentitySection {
@@ -330,7 +333,7 @@ pub struct ClientIdentitySection {
 }
 
 impl ClientTlsSection {
-    /// The same, with files relative to `base`.
+    /// Resolves all paths against `base`.
     fn below(self, base: &Path) -> Self {
         let further = self
             .further
@@ -521,7 +524,7 @@ impl NodeConfig {
         if file.replication.rate_bytes_per_second_max == Some(0) {
             return Err(field(
                 "replication.rate_bytes_per_second_max",
-                "is 0, so nothing would ever come",
+                "is 0, so nothing would be replicated",
                 "write at least 1, or leave it out for no cap",
             ));
         }
@@ -545,7 +548,7 @@ impl NodeConfig {
         {
             return Err(field(
                 "timing.raft_heartbeat_ms",
-                "and raft_election_ms_min, raft_election_ms_max do not rise in this order",
+                "and raft_election_ms_min, raft_election_ms_max must increase in this order",
                 "leave them out, or let a follower wait for more than two heartbeats",
             ));
         }
@@ -572,7 +575,7 @@ impl NodeConfig {
             return Err(field(
                 "timing.lag_warn_ms",
                 format!("{} is above timing.lag_critical_ms", file.timing.lag_warn_ms),
-                "warn before it is critical",
+                "set it to at most that value",
             ));
         }
         let datacenters = check_datacenters(&file.datacenters)?;

@@ -20,7 +20,7 @@ use crate::signals::StopSignals;
 
 /// How long the datacenters may take until all of them are ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Short, so that access logs can be tried out without waiting.
+/// The flush interval of bucket access logs. It is short, so that they can be tried out without waiting.
 const BUCKET_LOGS_SECONDS: u64 = 5;
 
 /// The default directory of `meridian dev`.
@@ -74,7 +74,7 @@ pub async fn run(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> 
             write_atomically(path, &serde_json::to_vec_pretty(&ready)?)?;
         }
         if let Err(error) = say(welcome(&ready, &directory, started.elapsed())) {
-            tracing::warn!(%error, "the cluster runs, and can't say where");
+            tracing::warn!(%error, "the cluster is running, but its addresses could not be printed");
         }
         let is_needed = tokio::select! {
             () = restart.needed(&nodes) => true,
@@ -190,7 +190,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let open = |words: &[&str]| {
             let Command::Dev(args) = Cli::parse_from(["meridian", "dev"].iter().chain(words)).command else {
-                panic!("another command");
+                panic!("the arguments were not parsed as `meridian dev`");
             };
             open_or_create(&args, directory.path()).map(drop).map_err(|error| error.to_string())
         };

@@ -1,4 +1,4 @@
-//! The events of a node in `/metrics`.
+//! Metrics about the bucket events that this node sends to webhooks.
 
 use meridian_events::Events;
 use meridian_rest::NodeMetrics;

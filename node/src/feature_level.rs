@@ -22,7 +22,7 @@ pub enum FeatureLevelError {
     Control(#[from] meridian_control::ControlError),
 }
 
-/// Refuses to start a node that is older than the rows it would have to read.
+/// Refuses to start a node whose feature level is below the level in use. It could not read the newer rows.
 ///
 /// # Errors
 /// `RolledBack` with both levels; `Control` if the node's rows can't be read.
@@ -34,7 +34,7 @@ pub fn check(store: &Store, own: FeatureLevel) -> Result<(), FeatureLevelError> 
 /// Announces the level to the other nodes of the datacenter.
 ///
 /// # Errors
-/// If gossip accepts no further value.
+/// If gossip rejects the value.
 pub fn announce(gossip: &ChitchatMembership, own: FeatureLevel) -> Result<(), ValueError> {
     gossip.set(KEY, &own.to_string())
 }

@@ -1,5 +1,5 @@
-//! Connects the S3 gateway with the links to other datacenters: requests that are forwarded there, and those that are
-//! forwarded here.
+//! Connects the S3 gateway with the links to other datacenters: it sends forwarded requests to them, and handles the
+//! requests that they forward.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

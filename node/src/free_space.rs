@@ -1,9 +1,10 @@
 //! Watches the free space on this node's disk, and announces it to the other nodes by gossip. Placement uses it.
 //!
-//! Gossip is only a hint. With a stale value, placement makes worse choices, and a write that does not fit fails
-//! (ENOSPC ends a volume).
+//! Gossip is only a hint. With a stale value, placement makes worse choices, and a write that does not fit fails (after
+//! ENOSPC, the volume accepts no more appends).
 //!
-//! Invariant: a figure is rounded down, so that writes do not cause permanent gossip.
+//! Invariant: the announced value is rounded down, so that it does not change with every write and cause constant
+//! gossip traffic.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -19,7 +20,7 @@ use meridian_volume::DISK_RESERVE_BYTES;
 const KEY: &str = "free_bytes";
 const INTERVAL: Duration = Duration::from_secs(5);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// The unit of the figures.
+/// The announced value is rounded down to a multiple of this.
 const STEP: u64 = 16 << 20;
 
 /// Announces the free space below `directory` until the membership is dropped.
@@ -42,7 +43,8 @@ pub async fn announce(gossip: Weak<ChitchatMembership>, directory: PathBuf) {
     }
 }
 
-/// Notices when the disk has room for metadata again, and keeps the ballast.
+/// Notices when the disk has room for metadata again, and maintains the ballast file, which reserves space for a full
+/// disk.
 pub async fn watch(room: Arc<DiskRoom>) {
     loop {
         let looked = Arc::clone(&room);
@@ -66,7 +68,7 @@ pub fn missing_for_metadata(room: Room) -> Option<&'static str> {
     }
 }
 
-/// Why a node accepts no more bytes.
+/// The message for a node whose disk has no room for object data.
 pub fn too_little(free: u64) -> String {
     let [free, reserve] = [free, DISK_RESERVE_BYTES].map(short_bytes);
     format!("its disk is full ({free} are free, and the last {reserve} are kept for metadata)")

@@ -1,10 +1,10 @@
 //! The owner of this data directory, and how often it has been started (rollback-detected).
 //!
-//! The boot counter is raised and synced before the node serves requests; control refuses a counter that went back,
-//! because that means a restored old disk.
+//! The boot counter is raised and synced before the node serves requests; the control group refuses a counter that has
+//! decreased, because that means the disk was restored from an old copy.
 //!
-//! Invariants: a directory of another cluster, datacenter or node is refused, and so is a configuration that would
-//! change the place of existing keys or groups; only one process at a time uses a directory.
+//! Invariants: a directory of another cluster, datacenter or node is refused, and so is a configuration that would move
+//! existing keys to other partitions, or raft groups to other nodes; only one process at a time uses a directory.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,41 +21,47 @@ use serde::{Deserialize, Serialize};
 
 /// The directory of the metadata store.
 pub const METADATA: &str = "meta";
-/// This file exists from the decision to found the datacenter again until its groups have committed that decision.
+/// A marker file. It is written when the node decides to recreate the datacenter's raft groups after all disks were
+/// lost, and deleted when the new groups have committed that decision.
 const FOUNDS_AGAIN: &str = "founding-again";
 
 const IDENTITY_VERSION: u8 = 2;
-/// Records of this version end before `Layout`.
+/// The older record version, which has no `Layout`.
 const WITHOUT_LAYOUT: u8 = 1;
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("node.data: {step} {}: {}", path.display(), with_advice(source))]
     Io { step: &'static str, path: PathBuf, source: io::Error },
-    #[error("{}: {source}; restore it from this node's newest backup or start the node with an empty data directory under a new id", path.display())]
+    #[error(
+        "{}: {source}; restore it from this node's newest backup or start the node with an empty data directory \
+         under a new id", path.display()
+    )]
     Damaged { path: PathBuf, source: RecordError },
-    #[error("node.data: {} belongs to {found}, this configuration is {wanted}; point node.data elsewhere", path.display())]
+    #[error(
+        "node.data: {} belongs to {found}, this configuration is {wanted}; point node.data elsewhere", path.display()
+    )]
     Foreign { path: PathBuf, found: String, wanted: String },
     #[error(
-        "node.data: {} went back in time: it is at boot {boot_counter}, others remember boot {remembered} of this node; \
-         start it with an empty data directory under a new id", directory.display()
+        "node.data: {} went back in time: it is at boot {boot_counter}, others remember boot {remembered} of this \
+         node; start it with an empty data directory under a new id", directory.display()
     )]
     WentBack { directory: PathBuf, boot_counter: u64, remembered: u64 },
     #[error(
-        "node.data: {} is empty, but other nodes remember boot {remembered} of this node: its disk was replaced, and what \
-         it had confirmed to others is lost; a node can't come back without its disk", directory.display()
+        "node.data: {} is empty, but other nodes remember boot {remembered} of this node: its disk was replaced, and \
+         what it had confirmed to others is lost; a node can't come back without its disk", directory.display()
     )]
     Replaced { directory: PathBuf, remembered: u64 },
     #[error("node.data: {} is in use by another process; stop it first", path.display())]
     InUse { path: PathBuf },
     #[error(
-        "cluster.partitions: is {wanted}, and the cluster was made with {found}; write {found} again, for its keys are \
-         spread over so many"
+        "cluster.partitions: is {wanted}, and the cluster was made with {found}; set it back to {found}, because \
+         existing keys are spread over that many partitions"
     )]
     Partitions { found: u16, wanted: u16 },
     #[error(
-        "datacenter.node: this datacenter was made of {found}, and is to be of {wanted}; write its nodes and racks as they \
-         were, for what they hold can't be moved yet"
+        "datacenter.node: this datacenter was made of {found}, and is to be of {wanted}; restore the original nodes \
+         and racks, because their data can't be moved yet"
     )]
     Nodes { found: String, wanted: String },
 }
@@ -112,7 +118,7 @@ pub struct Identity {
     path: PathBuf,
     stored: Stored,
     layout: Layout,
-    /// Unused until the first boot is confirmed; only then is it written.
+    /// `Unused` until the first boot is confirmed. The identity file is not written before that.
     disk: DiskState,
     /// All disks of the datacenter were lost, and its groups are new. They have not committed that yet.
     founds_again: bool,
@@ -161,7 +167,7 @@ impl Identity {
                         layout.nodes.clear();
                     }
                 }
-                // Without this file, the metadata may be lost, too.
+                // The identity file may survive while the metadata directory is lost. The disk then counts as unused.
                 let has_metadata = directory.join(METADATA).is_dir();
                 let disk = if has_metadata { DiskState::Intact } else { DiskState::Unused };
                 (stored.boot_counter + 1, stored.renewal, disk)
@@ -182,7 +188,7 @@ impl Identity {
         self.disk
     }
 
-    /// Enough other disks have confirmed this boot: the node may vote, and its state is durable here.
+    /// Call this when enough other nodes have confirmed this boot. Makes the identity durable; the node may then vote.
     ///
     /// # Errors
     /// If the directory can't be written.
@@ -198,9 +204,9 @@ impl Identity {
         self.stored.boot_counter
     }
 
-    /// Compares this boot with the boots that other nodes have recorded. A node that is the only one of its datacenter
-    /// continues under a new incarnation of its logs. The decision is made durable first, so the incarnation is also
-    /// returned if an earlier start did not finish the renewal.
+    /// Compares this boot with the boots that other nodes have recorded. If its disk went back in time, a node that is
+    /// the only one of its datacenter continues under a new incarnation of its logs. The decision is made durable
+    /// first, so the incarnation is also returned if an earlier start did not finish the renewal.
     ///
     /// # Errors
     /// `WentBack` or `Replaced` if the datacenter has several `nodes`: the others may have relied on state that this
@@ -237,7 +243,7 @@ impl Identity {
     pub fn found_again(&mut self, remembered: RememberedBoot) -> Result<Option<Renewal>, IdentityError> {
         let incarnation = Incarnation(remembered.incarnation.0 + 1);
         tracing::error!(%incarnation, "all disks of this datacenter are empty, and other datacenters remember it: it \
-            is founded again, and gets back what they have");
+            is founded again, and recovers its data from them");
         let marker = self.path.with_file_name(FOUNDS_AGAIN);
         self.written("write", &marker, crate::init::write_atomically(&marker, b""))?;
         self.founds_again = true;
@@ -265,17 +271,17 @@ impl Identity {
     pub fn went_back(&mut self, remembered: RememberedBoot) -> Result<(), IdentityError> {
         let (boot_counter, remembered_boot_counter) = (self.stored.boot_counter, remembered.boot_counter);
         let incarnation = Incarnation(remembered.incarnation.0.max(self.stored.renewal.map_or(0, |to| to.0)) + 1);
-        tracing::error!(boot_counter, remembered_boot_counter, %incarnation, "this node's disk went back in time: what it \
-            acknowledged since is only where it was replicated to; its log goes on under a new incarnation, its old \
-            volumes take nothing more");
+        tracing::error!(boot_counter, remembered_boot_counter, %incarnation, "this node's disk went back in time: \
+            later writes survive only if they were replicated; its log continues under a new incarnation, and its old \
+            volumes accept no more appends");
         self.stored.boot_counter = boot_counter.max(remembered.boot_counter + 1);
         self.stored.renewal = Some(incarnation);
         self.write()
     }
 
-    /// Records the nodes of the cluster map. Once they differ from the datacenter's original nodes, only the map
-    /// counts, whatever is configured. Until then the record is not changed, because an older release would refuse an
-    /// empty record for the wrong reason.
+    /// Clears the recorded node list once the cluster map differs from it. From then on the map defines the nodes, and
+    /// the configured list is not checked. Until then the record is not changed, because an older release would refuse
+    /// an empty record for the wrong reason.
     ///
     /// # Errors
     /// If the record can't be written.
@@ -355,18 +361,18 @@ mod tests {
         let refusal = |layout| take_as(dir.path(), 1, 1, layout).unwrap_err().to_string();
         assert!(refusal(layout(8, &[1, 2])).starts_with("cluster.partitions: is 8, and the cluster was made with 4"));
         assert!(refusal(layout(4, &[1, 2, 3])).contains("made of node 1 in rack-1, node 2 in rack-1, and is to be of"));
-        assert_eq!(take(dir.path(), 1, 1).unwrap().boot_counter(), 2, "a refused start does not count");
+        assert_eq!(take(dir.path(), 1, 1).unwrap().boot_counter(), 2, "a refused start must not count as a boot");
     }
 
     #[test]
     fn the_cluster_map_takes_the_place_of_the_configured_nodes() {
         let dir = tempfile::tempdir().unwrap();
         take(dir.path(), 1, 1).unwrap().follow_map(&layout(4, &[1, 2]).nodes).unwrap();
-        assert!(take_as(dir.path(), 1, 1, layout(4, &[1, 2, 3])).is_err(), "the map has the same nodes");
+        assert!(take_as(dir.path(), 1, 1, layout(4, &[1, 2, 3])).is_err(), "an unchanged map must keep the check");
         take(dir.path(), 1, 1).unwrap().follow_map(&layout(4, &[1, 2, 3]).nodes).unwrap();
         assert!(take_as(dir.path(), 1, 1, layout(4, &[1, 2, 3])).is_ok());
-        assert!(take_as(dir.path(), 1, 1, layout(4, &[1])).is_ok(), "it is remembered");
-        assert!(take_as(dir.path(), 1, 1, layout(8, &[1])).is_err(), "keys stay where they are");
+        assert!(take_as(dir.path(), 1, 1, layout(4, &[1])).is_ok(), "the switch to the map must survive a restart");
+        assert!(take_as(dir.path(), 1, 1, layout(8, &[1])).is_err(), "a new partition count must be refused");
     }
 
     #[test]
@@ -404,7 +410,7 @@ mod tests {
         assert_eq!(identity.judge(&reports(9, 3), 1).unwrap(), None);
         let refused = identity.judge(&reports(10, 3), 3).unwrap_err();
         assert!(matches!(refused, IdentityError::WentBack { remembered: 10, .. }), "{refused}");
-        assert_eq!(identity.boot_counter(), 10, "a refused start is no renewal");
+        assert_eq!(identity.boot_counter(), 10, "a refused start must not raise the boot counter");
     }
 
     #[test]
@@ -430,7 +436,7 @@ mod tests {
         }
         let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
         assert_eq!((identity.disk(), identity.boot_counter()), (DiskState::Intact, 9));
-        assert_eq!(identity.judge(&reports(7, 2), 3).unwrap(), again, "not refused as one that went back");
+        assert_eq!(identity.judge(&reports(7, 2), 3).unwrap(), again, "the interrupted founding must continue");
         identity.renewed().unwrap();
         drop(identity);
         let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();

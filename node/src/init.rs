@@ -5,8 +5,9 @@
 //! D/cluster.toml            the options of `init`
 //! D/ca/{ca.pem,ca.key}      the CA; its key is needed only to add nodes
 //! D/ready.json              endpoints and the first access key
-//! D/<dc>/<node>/node.toml   and secrets.toml, tls/{ca.pem,node.pem,node.key}, data/; with --tls
-//! client-tls/{cert.pem,key.pem}; until the first start new-datacenter
+//! D/<dc>/<node>/            node.toml, secrets.toml, tls/{ca.pem,node.pem,node.key}, data/
+//!                           client-tls/{cert.pem,key.pem} (with --tls)
+//!                           new-datacenter (a marker file, until the first start)
 //! ```
 //!
 //! Invariants: nothing that exists is overwritten; every file and directory is accessible only to its owner.
@@ -37,7 +38,7 @@ pub const NODE_PORTS: u16 = 10;
 pub const NODES_MAX: u16 = DATACENTER_PORTS / NODE_PORTS;
 pub const DATACENTERS_MAX: u16 = 26;
 
-/// For readers of the file.
+/// The content of the `FOUNDING_MARK` file: a note for operators.
 const FOUNDING_TEXT: &[u8] = b"The node deletes this file when it has started. Do not restore it with a lost disk.\n";
 
 /// The parameters of a new cluster.
@@ -49,16 +50,16 @@ pub struct ClusterPlan {
     pub nodes: u16,
     pub racks: u16,
     pub port_base: u16,
-    /// All nodes have the ports from `port_base` on, because each has a host of its own.
+    /// All nodes use the same ports, starting at `port_base`. Each node needs its own host.
     pub same_ports: bool,
     pub partitions: u16,
-    /// None: the default of the cluster's shape.
+    /// `None` selects the default for this number of datacenters, nodes and racks.
     pub code: Option<ReplicaCode>,
     /// The host that nodes are reached at; `{node}` and `{datacenter}` stand for their names.
     pub address: String,
-    /// The host that nodes of other datacenters reach them at, where it differs.
+    /// The host for connections from other datacenters, if it differs from `address`.
     pub wan_address: Option<String>,
-    /// The host that `ready.json` names to clients, where it differs.
+    /// The host for clients in `ready.json`, if it differs from `address`.
     pub public_address: Option<String>,
     pub limits: LimitsSection,
     pub rest: RestSection,
@@ -133,8 +134,8 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
     std::fs::File::open(parent).and_then(|dir| dir.sync_all()).with_context(|| format!("sync {}", parent.display()))
 }
 
-/// Creates a directory with its parents. Those that root creates belong to the owner of the directory that they are in,
-/// like the files of `write_atomically`: the node runs as that user.
+/// Creates a directory with its parents. When run as root, it gives each new directory to the owner of its parent,
+/// because the node runs as that user. `write_atomically` does the same for files.
 pub fn create_directory(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -153,7 +154,8 @@ pub fn create_directory(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A command that root runs leaves the file readable by the user that the node runs as.
+/// Gives `file` the owner of the file that it replaces, or else of its directory. So the node's user can still read a
+/// file that root has written.
 fn keep_owner(file: &std::fs::File, path: &Path, parent: &Path) {
     let replaced = std::fs::metadata(path).ok();
     if let Some(replaced) = &replaced {
@@ -220,7 +222,7 @@ impl ClusterPlan {
         self.nodes >= 3 && (1..=u32::from(self.nodes)).all(is_met) // groups of two have no majority without one
     }
 
-    /// A datacenter's nodes, of which one may be lost.
+    /// The placement tree of a datacenter. The node `lost`, if given, is marked as not live.
     fn tree(&self, index: u16, datacenter: DatacenterId, lost: Option<u32>) -> Result<Tree> {
         let mut tree = Tree::default();
         tree.add_datacenter(datacenter, Self::datacenter_name(index).parse()?);

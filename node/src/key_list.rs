@@ -1,11 +1,7 @@
 //! `kms.toml`: the named keys of SSE-KMS. `meridian kms` writes it, nodes read it.
 //!
-//! ```text
-//! version = 1
-//! [[key]]
-//! id = "reports"      what clients name
-//! versions = 2        new objects are sealed under the newest one
-//! disabled = false    neither seals nor opens
+//! ```text version = 1 [[key]] id = "reports"      the key id in client requests versions = 2        new objects are
+//! sealed under the newest one disabled = false    neither seals nor opens
 //! ```
 //!
 //! The file contains no secret: each version is derived from the cluster's key, which is the same in every datacenter.
@@ -29,7 +25,7 @@ use crate::init::write_atomically;
 const LIST_VERSION: u32 = 1;
 /// The longest time until a node reads a changed list.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// Most keys that a node adds on its own.
+/// A node stops creating keys automatically when the list has this many.
 const KEYS_MADE_MAX: usize = 10_000;
 
 /// The keys of one file.
@@ -112,7 +108,7 @@ impl KeyList {
         self.keys.iter().find(|key| key.id == id)
     }
 
-    /// The key with this id, to be changed; the store's own key gets an entry.
+    /// Mutable access to the key with this id. The store's own key is added to the list if it has no entry yet.
     pub fn entry(&mut self, id: &str) -> Option<&mut KeyEntry> {
         if id == MANAGED_KEY_ID && self.find(id).is_none() {
             self.keys.push(managed());
@@ -276,7 +272,7 @@ mod tests {
         let file = KeyFile::open(path.clone(), false).unwrap();
         assert_eq!(file.version_to_seal(MANAGED_KEY_ID), Ok(1));
         assert_eq!(file.version_to_seal("reports"), Err(KmsRefusal::NotFound("reports".to_owned())));
-        assert_eq!(file.check_open("reports"), Ok(()), "another datacenter may know it");
+        assert_eq!(file.check_open("reports"), Ok(()), "an unlisted key must still decrypt");
         KeyList::update(&path, |list| list.add("reports")).unwrap();
         file.refresh(&mut file.known.lock());
         assert_eq!(file.version_to_seal("reports"), Ok(1));
@@ -290,7 +286,7 @@ mod tests {
         assert_eq!(file.check_open("reports"), Err(KmsRefusal::Disabled("reports".to_owned())));
         std::fs::write(&path, "no list").unwrap();
         file.refresh(&mut file.known.lock());
-        assert_eq!(file.check_open("reports"), Err(KmsRefusal::Disabled("reports".to_owned())), "the last one stays");
+        assert_eq!(file.check_open("reports"), Err(KmsRefusal::Disabled("reports".to_owned())), "list was dropped");
     }
 
     #[test]

@@ -83,8 +83,8 @@ fn main() -> ExitCode {
     code
 }
 
-/// Where the system uses huge pages by default, each arena of the allocator occupies megabytes of which it uses a few
-/// pages (ADR 0079). If huge pages can't be disabled, nothing else changes.
+/// Disables transparent huge pages. With them, each allocator arena occupies megabytes although it uses only a few
+/// pages (ADR 0079). A failure is ignored.
 fn without_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }

@@ -29,7 +29,7 @@ pub struct DatacenterPlan {
     pub racks: u16,
     /// The host that nodes are reached at; `{node}` and `{datacenter}` stand for their names.
     pub address: Option<String>,
-    /// The host that nodes of other datacenters reach them at, where it differs.
+    /// The host for connections from other datacenters, if it differs from `address`.
     pub wan_address: Option<String>,
     /// The first port.
     pub port_base: Option<u16>,

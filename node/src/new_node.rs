@@ -23,15 +23,15 @@ use crate::pki::Authority;
 pub struct Place {
     /// The host that nodes are reached at.
     pub address: Option<String>,
-    /// The host that nodes of other datacenters reach it at, where it differs.
+    /// The host for connections from other datacenters, if it differs from `address`.
     pub wan_address: Option<String>,
-    /// The host that `ready.json` names to clients, where it differs.
+    /// The host for clients in `ready.json`, if it differs from `address`.
     pub public_address: Option<String>,
     /// The first of its ports.
     pub port: Option<u16>,
 }
 
-/// A node of a cluster directory whose settings and secrets new nodes get.
+/// An existing node that serves as a template. New nodes copy its settings and secrets.
 pub struct ModelNode {
     pub home: PathBuf,
     pub model: NodeFile,
@@ -104,8 +104,8 @@ pub struct ClusterDirectory {
 }
 
 impl ClusterDirectory {
-    /// Opens the directory for a node called `name`, in the named datacenter or in the one whose name `name` begins
-    /// with.
+    /// Opens the directory for a node called `name`, in `datacenter`. By default, the datacenter is taken from the
+    /// prefix of `name`.
     ///
     /// # Errors
     /// `UsageError` if `path` is not a cluster directory with a CA key, or the datacenter can't be determined.
@@ -192,7 +192,7 @@ impl ClusterDirectory {
     /// # Errors
     /// If a directory of that name exists, or the directory can't be written.
     pub fn write(mut self, added: &AddedNode, place: &Place, replaced: Option<&str>) -> Result<PathBuf> {
-        let node = added.nodes.iter().find(|node| node.id == added.id).context("the new node is not named")?;
+        let node = added.nodes.iter().find(|node| node.id == added.id).context("the response omits the new node")?;
         let (datacenter, home) = (self.datacenter().to_owned(), self.home(&node.name));
         let config = home.join("node.toml");
         if config.exists() {

@@ -37,7 +37,7 @@ impl Authority {
         Ok(Self { certificate_pem: certificate.pem(), issuer: Issuer::new(params, key) })
     }
 
-    /// The CA of a cluster, to make further certificates with its key.
+    /// Loads an existing CA with its key, to issue more certificates.
     pub fn load(cluster_name: &str, certificate_pem: String, key_pem: &str) -> Result<Self> {
         let key = KeyPair::from_pem(key_pem).context("read the CA's key")?;
         Ok(Self { certificate_pem, issuer: Issuer::new(params(cluster_name), key) })

@@ -18,7 +18,7 @@ pub fn restrict_new_files() {
     rustix::process::umask(Mode::from_raw_mode(OTHERS));
 }
 
-/// `tighten` for a node's data. Both of its parts may be links to other disks.
+/// `tighten` for a node's data. `meta` and `volumes` may be symbolic links to other disks.
 pub fn tighten_data(data: &Path) {
     tighten(data);
     for part in ["meta", "volumes"].map(|name| data.join(name)).iter().filter(|part| part.is_symlink()) {
@@ -26,8 +26,9 @@ pub fn tighten_data(data: &Path) {
     }
 }
 
-/// Removes the permissions of other users from a directory and its content. A node whose directory belongs to another
-/// user, as some container platforms mount it, starts nevertheless: the files that it creates there are private.
+/// Removes the permissions of other users from a directory and its content. A failure is only logged, because some
+/// container platforms mount a directory that belongs to another user. The files that the node creates there are still
+/// private.
 pub fn tighten(directory: &Path) {
     if let Err(error) = tighten_tree(directory) {
         tracing::warn!(directory = %directory.display(), %error, "other users of this machine may read this directory");

@@ -34,7 +34,7 @@ const STOP_MAX: Duration = Duration::from_secs(15);
 /// The disks of this process's nodes.
 pub struct Restart {
     began: Instant,
-    /// The data directories, with the room beside the metadata.
+    /// Each data directory, with the monitor of the free space on its metadata disk.
     disks: Vec<(PathBuf, DiskRoom)>,
 }
 
@@ -83,7 +83,7 @@ impl Restart {
 }
 
 /// Stops the nodes and starts the program again. Returns only if that fails, or if the process has received a signal to
-/// stop: the new program would not get it.
+/// stop. That signal would be lost in the `exec`.
 ///
 /// # Errors
 /// When the program can't be started.
@@ -91,7 +91,7 @@ pub async fn again(nodes: Vec<RunningNode>, stop: &mut StopSignals) -> Result<Ex
     tracing::warn!("the disk has room again; starting again in place");
     let stopped = futures::future::join_all(nodes.into_iter().map(RunningNode::stop));
     if tokio::time::timeout(STOP_MAX, stopped).await.is_err() {
-        tracing::warn!("a part of the node does not stop; the new start repairs what it leaves, as after a kill");
+        tracing::warn!("a part of the node did not stop in time; the restart will recover as after a crash");
     }
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| OsString::from("meridian"));
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// Otherwise this starts the test program again, and again.
+    /// If the signal were missed, `again` would restart the test binary in an endless loop.
     #[tokio::test]
     async fn a_signal_to_stop_during_a_restart_stops_the_process() {
         let mut stop = StopSignals::listen().unwrap();

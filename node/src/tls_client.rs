@@ -1,6 +1,6 @@
-//! The HTTP client of the command line: plain, or over TLS with the authority from the ready file or `--ca-file`.
+//! The HTTP client of the command line: plain, or over TLS with the CA certificate from the ready file or `--ca-file`.
 //!
-//! Invariant: only the given authorities are trusted, not those of the machine.
+//! Invariant: only the given CAs are trusted, not the system's trust store.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
-/// A client that trusts the authorities of a PEM text; plain HTTP has no such check.
+/// A client that trusts the CA certificates in `ca_pem`. Plain HTTP needs none.
 ///
 /// # Errors
 /// The errors of `tls_config`.
@@ -40,10 +40,10 @@ pub fn http_client(endpoint: &str, ca_pem: Option<&str>) -> Result<HttpClient> {
     Ok(Client::builder(TokioExecutor::new()).build(connector))
 }
 
-/// The authorities that a client of `endpoint` trusts, from a PEM text.
+/// The TLS configuration for a client of `endpoint`. It trusts the CA certificates in `ca_pem`.
 ///
 /// # Errors
-/// `UsageError` if an `https` endpoint has no authority, or the text contains none.
+/// `UsageError` if the endpoint uses `https` and `ca_pem` is missing or contains no certificate.
 pub fn tls_config(endpoint: &str, ca_pem: Option<&str>) -> Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
     if let Some(pem) = ca_pem {

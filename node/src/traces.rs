@@ -8,7 +8,7 @@ use crate::config::NodeConfig;
 /// A tracer that does nothing if the configuration names no receiver.
 ///
 /// # Errors
-/// The receiver's address or authorities can't be used.
+/// The receiver's address or CA certificates can't be used.
 pub fn tracer(config: &NodeConfig) -> Result<Tracer> {
     let Some(section) = &config.traces else { return Ok(Tracer::default()) };
     let traces = TracesConfig {

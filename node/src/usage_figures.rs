@@ -17,7 +17,8 @@ const BUCKETS_SHOWN_MAX: usize = 500;
 /// No bucket has this name.
 const OTHERS: &str = "*";
 
-/// Updates the gauges. Unless `named`, all buckets are summed up, because `/metrics` needs no key.
+/// Updates the gauges. Unless `named`, all buckets are summed up, because `/metrics` can be read without
+/// authentication.
 pub fn show(metrics: &NodeMetrics, meta: &Meta, named: bool) {
     match led_usage(meta) {
         Ok((buckets, usage)) => {

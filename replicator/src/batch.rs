@@ -1,4 +1,4 @@
-//! A pulled batch of log entries, and the one check that lets a cursor move over it (rollback-detected,
+//! A pulled batch of log entries, and the check that it must pass before a cursor moves over it (rollback-detected,
 //! entry-never-skipped).
 //!
 //! The same check runs before a batch is proposed (a bad batch holds its stream) and inside `apply` (a late or
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Cursor, LogEntry, LogHead, OriginCursor};
 
 /// The largest total size of entries accepted in one batch. A source that stops once it has passed `LOG_BATCH_SIZE_MAX`
-/// may exceed it by one entry, and an entry is little larger than its mutation.
+/// may exceed it by one entry, and an entry is only slightly larger than its mutation.
 const BATCH_SIZE_ACCEPTED_MAX: usize = limits::LOG_BATCH_SIZE_MAX + limits::MUTATION_SIZE_MAX + (1 << 16);
 
 /// Entries of one origin's log of one partition, as pulled from `source` (the origin itself, or a relay).
@@ -45,7 +45,7 @@ pub struct CheckedBatch {
 pub enum BatchError {
     /// The batch does not start at cursor + 1 (entry-never-skipped): it is late, a duplicate, or beyond a gap. `apply`
     /// ignores it.
-    #[error("batch follows {found} of origin {origin}, the cursor stands at {expected}")]
+    #[error("batch follows {found} of origin {origin}, but the cursor is at {expected}")]
     NotNext { origin: DatacenterId, expected: OriginCursor, found: OriginCursor },
     #[error("batch of origin {found} for the log of origin {expected}")]
     WrongOrigin { expected: DatacenterId, found: DatacenterId },
@@ -66,7 +66,7 @@ pub enum BatchError {
     IncarnationBack { origin: DatacenterId, sequence: Sequence, before: Incarnation, found: Incarnation },
     #[error("entry {sequence} of origin {origin} is stamped {found}, not above {applied_through}")]
     StampNotAbove { origin: DatacenterId, sequence: Sequence, applied_through: Timestamp, found: Timestamp },
-    #[error("batch of {entries} entries and {bytes} bytes from origin {origin} is larger than agreed")]
+    #[error("batch of {entries} entries and {bytes} bytes from origin {origin} exceeds the batch limit")]
     TooLarge { origin: DatacenterId, entries: usize, bytes: usize },
 }
 
@@ -79,9 +79,9 @@ impl BatchError {
 }
 
 impl Batch {
-    /// A batch for a peer whose cursor is `after`. `entries` are those that follow it, read in one view with `head`,
-    /// the end of the same log. `closed` is the head's only when the entries reach the head; a batch that stops short
-    /// is closed only through its last entry.
+    /// A batch for a peer whose cursor is `after`. `entries` are those that follow it, read from the same snapshot as
+    /// `head`, the end of that log. `closed` is the head's only when the entries reach the head; a batch that stops
+    /// short is closed only through its last entry.
     ///
     /// # Errors
     /// The last entry does not decode: this log is damaged.
@@ -127,7 +127,7 @@ pub fn check_batch(cursor: &Cursor, batch: &Batch) -> Result<CheckedBatch, Batch
 }
 
 /// entry-never-skipped: a batch names its first position and is ignored unless that is the cursor. rollback-detected:
-/// the same number with another hash belongs to a different history.
+/// the same sequence number with another hash belongs to a different history.
 fn check_start(cursor: &LogPosition, after: &LogPosition) -> Result<(), BatchError> {
     let origin = cursor.origin;
     if after.origin != origin {

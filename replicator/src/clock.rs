@@ -1,10 +1,10 @@
 //! The guard over the hybrid logical clock: the only source of stamps in a node (stamps-only-rise,
 //! stamps-below-durable-bound).
 //!
-//! hlc-gen counts, in its manual mode. The guard adds: a bound that is persisted ahead, so that a restart never goes
-//! back; a carry when the logical bits run out; a limit on how far another datacenter's clock may advance this one; and
-//! a refusal when the wall clock can't be trusted. It reads no clock and writes no file: the shell passes in `wall` (of
-//! which only the milliseconds count) and persists the bound.
+//! The hlc-gen crate, in its manual mode, is the underlying counter. The guard adds: an upper bound that is persisted
+//! in advance, so that stamps never decrease over a restart; a carry when the logical bits run out; a limit on how far
+//! another datacenter's clock may advance this one; and a refusal when the wall clock can't be trusted. It reads no
+//! clock and writes no file: the shell passes in `wall` (of which only the milliseconds count) and persists the bound.
 //!
 //! ```text
 //!   ≤ last ──────── next stamp ──────── bound (durable) ──────── wall + skew/2 (most that may become durable)
@@ -67,7 +67,7 @@ pub enum ClockError {
     #[error("the next stamp needs a persisted bound of {bound}, which may be written in {wait_ms} ms")]
     WaitForBound { bound: Timestamp, wait_ms: u64 },
     /// An earlier boot may have stamped up to `until`: the caller waits for the wall clock to pass it.
-    #[error("an earlier life may have stamped up to {until}: {wait_ms} ms to wait")]
+    #[error("an earlier boot may have stamped up to {until}: {wait_ms} ms to wait")]
     RestartWait { until: Timestamp, wait_ms: u64 },
     #[error("remote stamp {remote} is {ahead_ms} ms ahead of this clock")]
     Skewed { remote: Timestamp, ahead_ms: u64 },
@@ -76,7 +76,7 @@ pub enum ClockError {
     WallClockJumped { by_ms: i64 },
     /// Most peers' clocks differ from ours by more than the allowed skew; `by_ms` is the median difference (positive:
     /// theirs are ahead).
-    #[error("{disagreeing} of {peers} peers disagree with this wall clock, the middle one by {by_ms} ms")]
+    #[error("{disagreeing} of {peers} peers disagree with this wall clock, by a median of {by_ms} ms")]
     PeersDisagree { disagreeing: usize, peers: usize, by_ms: i64 },
     /// Peers have seen a later boot of this node than its disk records (rollback-detected), or it was removed from its
     /// datacenter.
@@ -212,9 +212,9 @@ impl<P: Plant> ClockGuard<P> {
         Timestamp::from_raw(self.generator.timestamp().as_u64()).max(self.beyond_range)
     }
 
-    /// Compares the wall clock with the monotonic one (milliseconds of a clock that includes suspended time,
-    /// CLOCK_BOOTTIME on Linux). Call it before each `bound_wanted` with the same `wall`: a jump between two calls then
-    /// can't reach a stamp, because the bound was computed from the wall clock before the jump.
+    /// Compares the wall clock with the monotonic clock. `monotonic_ms` must include suspended time (CLOCK_BOOTTIME on
+    /// Linux). Call it before each `bound_wanted`, with the same `wall`. A jump between two calls then can't reach a
+    /// stamp, because the bound was computed from the wall clock before the jump.
     ///
     /// # Errors
     /// `WallClockJumped`: `next` refuses until the wall clock is back, most peers agree with it (`check_peers`), or the
@@ -236,9 +236,9 @@ impl<P: Plant> ClockGuard<P> {
     }
 
     /// Compares the wall clock with those of the peers. The arguments are their clock minus ours in milliseconds, one
-    /// value for each peer that responded recently, first those of the local datacenter. When most of them agree, a
-    /// `WallClockJumped` ends too: the jump was a correction, and one agreeing peer is enough to show it
-    /// (`clocks-need-a-witness`).
+    /// value for each peer that responded recently: `siblings_ms` for the local datacenter, `others_ms` for the others.
+    /// When most of them agree with this clock, `WallClockJumped` is cleared too: the jump was a correction, and one
+    /// agreeing peer is enough to show it (`clocks-need-a-witness`).
     ///
     /// A single peer that disagrees shows only that one of two clocks is wrong. A peer in another datacenter is
     /// protected by `observe_remote`. In the local datacenter nothing checks the stamps that a peer merges, so the node
@@ -312,7 +312,7 @@ impl<P: Plant> ClockGuard<P> {
     /// Sets the generator to exactly `to`, which is above `last`. hlc-gen has no setter: a timestamp with empty logical
     /// bits is set by a tick of its clock, any other one by an update with its predecessor.
     fn raise(&mut self, to: Timestamp) {
-        assert!(to > self.last(), "the clock is raised, never set back");
+        assert!(to > self.last(), "the clock must only move forward");
         if floor_ms(to) > CLOCK_END {
             self.beyond_range = to; // far above the bound: `next` refuses from here on
             return;
@@ -325,7 +325,7 @@ impl<P: Plant> ClockGuard<P> {
             let before = HlcTimestamp::from_parts(unix_ms, u64::from(to.logical() - 1)).expect("within its range");
             self.generator.update(&before).expect("no drift limit, and the logical bits have room for one more");
         }
-        assert_eq!(self.last(), to, "hlc-gen counts as documented");
+        assert_eq!(self.last(), to, "hlc-gen did not advance to the expected timestamp");
     }
 }
 

@@ -33,8 +33,8 @@ impl ReplicaPosition {
     }
 
     /// Whether this datacenter has applied all deletes whose tombstones `other` may have removed. The position of a
-    /// forgotten datacenter stays below the settled time for ever, so its deletes count only if `other` has applied
-    /// them.
+    /// forgotten datacenter stays below the settled time forever. So each origin is checked only as far as `other` has
+    /// applied its log.
     pub fn has_settled_of(&self, other: &Self) -> bool {
         let is_applied = |(origin, through): (&DatacenterId, &Timestamp)| {
             self.applied.get(origin).copied().unwrap_or(Timestamp::ZERO) >= *through.min(&other.settled)

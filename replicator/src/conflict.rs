@@ -38,7 +38,7 @@ pub fn precedence(plant: impl Plant, existing: Stamp, incoming: Stamp) -> Preced
 ///
 /// `winner_cursors` are the cursors that the winner carries, `loser` is the position of the loser in the log of
 /// `loser_origin`. Two mutations of one origin are never concurrent; call this only for two different origins, because
-/// a vector need not name its own.
+/// a mutation's cursor vector need not include its own origin.
 pub fn is_concurrent(winner_cursors: &CursorVector, loser_origin: DatacenterId, loser: OriginCursor) -> bool {
     winner_cursors.get(loser_origin) < loser
 }

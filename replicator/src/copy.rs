@@ -14,8 +14,8 @@
 //!
 //! Step 1 comes first because of tombstones: a member that still relies on this datacenter's earlier reports, or that
 //! does not know it yet, may drop the tombstone of a key that is in the copied state. The key would then reappear
-//! permanently (silent-member-counts-zero). A datacenter that kept its state reports correct positions, and skips the
-//! step.
+//! permanently (silent-member-counts-zero). A datacenter that has kept its state skips step 1, because its reported
+//! positions are still correct.
 //!
 //! Invariants: no part is read before all members have confirmed; the cursors move only after the last part; each
 //! requested part follows the last committed one, whichever member it comes from; after a failure the copy moves on to
@@ -50,7 +50,7 @@ pub enum CopyStage {
 pub struct CopyNeeds {
     /// The members assume that this datacenter has more data than it does: it is new to them, or has lost its state.
     pub to_be_counted: bool,
-    /// Its own log was lost.
+    /// This datacenter's own log was lost.
     pub own_log: bool,
 }
 
@@ -63,7 +63,8 @@ pub enum CopyEvent {
     },
     /// The member counts this datacenter as having nothing.
     Counted,
-    /// A part was read from the view with this id, and is merged. `stage` is the stage that is now committed.
+    /// A part was read from the member's view (a snapshot) with this id, and is merged. `stage` is the stage that is
+    /// now committed.
     Merged {
         view: u64,
         stage: CopyStage,
@@ -74,8 +75,8 @@ pub enum CopyEvent {
     },
     /// This datacenter has recovered all entries of its own log that the member has.
     TookBack,
-    /// The member has more of this datacenter's log, but no longer has the next entries. The member's rows contain
-    /// their effects.
+    /// The member has applied more of this datacenter's log, but has already trimmed the entries that are needed next.
+    /// Their effects can only be recovered from the member's rows.
     TookTooLate,
     /// The effect in progress failed, but may have been performed anyway.
     Failed {
@@ -97,7 +98,7 @@ pub enum CopyEffect {
     EndStage { stage: CopyStage },
     /// Pulls the entries of this datacenter's own log that the member has.
     TakeBack { member: DatacenterId },
-    /// Commits a restart of the merging of rows, and returns `Committed`.
+    /// Commits a return to the start of the `Rows` stage, and returns `Committed`.
     StartAgain,
     /// Send `Tick` after this time.
     Retry { after_ms: u64 },

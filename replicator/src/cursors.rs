@@ -59,9 +59,9 @@ pub struct CursorVector(Vec<(DatacenterId, OriginCursor)>);
 /// Why bytes do not decode to a cursor vector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CursorVectorError {
-    #[error("cursor vector: datacenter {after} stands behind datacenter {before}")]
+    #[error("cursor vector: datacenter {after} is listed after datacenter {before}")]
     Order { before: DatacenterId, after: DatacenterId },
-    #[error("cursor vector: datacenter {0} stands at zero")]
+    #[error("cursor vector: datacenter {0} has a cursor of zero")]
     Zero(DatacenterId),
 }
 
@@ -83,7 +83,7 @@ impl CursorVector {
         match self.find(origin) {
             Ok(found) if self.0[found].1 >= to => return false,
             Ok(found) => self.0[found].1 = to,
-            Err(_) if to == OriginCursor::ZERO => return false, // zero and absent mean the same: one form
+            Err(_) if to == OriginCursor::ZERO => return false, // zero is stored as an absent entry
             Err(place) => self.0.insert(place, (origin, to)),
         }
         true

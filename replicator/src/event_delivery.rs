@@ -59,7 +59,7 @@ impl DeliveryProgress {
         Self { through, ..Self::default() }
     }
 
-    /// The later of two reports: a leader that was replaced may still commit an earlier one.
+    /// Returns the more advanced of two values. A leader that was replaced may still commit an older one.
     pub fn latest(self, other: Self) -> Self {
         if other.through >= self.through { other } else { self }
     }
@@ -139,7 +139,7 @@ pub struct EventDelivery<P: Plant = Sound> {
     single_through: Option<OriginCursor>,
     /// Failures and refusals since the last accepted request.
     failures: u32,
-    /// Refusals of the event that is next. While there are any, it is read alone.
+    /// Refusals of the event that is next. While this is above zero, that event is sent in a request of its own.
     refusals: u32,
     retry_at_ms: u64,
     commit_at_ms: u64,
@@ -223,7 +223,7 @@ impl<P: Plant> EventDelivery<P> {
         (self.failures, self.problem) = (0, None); // no event up to here is pending
     }
 
-    /// Moves the progress; the next event has not been refused yet.
+    /// Advances the progress, and resets the refusal count for the next event.
     fn pass(&mut self, through: OriginCursor) {
         self.progress.through = self.progress.through.max(through);
         self.refusals = 0;

@@ -4,9 +4,9 @@
 //! complete there (status-from-destination). A datacenter that has lost its disks counts as having only the data that
 //! it reports as restored, so the others hold the only copies of its own writes too (`lost-disks-hold-nothing`).
 //!
-//! Invariants: all figures are upper bounds of what the reports cover, including the reports of the other datacenters,
-//! because a datacenter that was destroyed has acknowledged more than it has reported; a datacenter without a report
-//! has nothing.
+//! Invariants: all figures are upper bounds for the writes that any report mentions; a datacenter without a report has
+//! nothing. The reports of the other datacenters count too, because a destroyed datacenter has acknowledged more writes
+//! than it has reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub struct HoldingReport {
 /// The copy that a datacenter holds of another datacenter's data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HeldCopies {
-    /// The rows that it has, and those of them that are complete: all bytes that it has to mirror are there as well.
+    /// `applied`: how far it has the rows. `durable`: how far it also has all bytes that it must mirror for them.
     pub applied: Sequences,
     pub durable: Sequences,
     pub mirrored_bytes: u64,
@@ -155,14 +155,14 @@ impl Returning<'_> {
             let copies = copies.filter_map(|(_, copies)| copies.durable.get(partition).copied());
             copies.chain([self.through_lost(partition)]).max().unwrap_or(0)
         };
-        // The writes that are complete here may follow a gap, so all rows count.
+        // Count up to `applied`, not `durable`: writes after an incomplete one may be complete here too.
         let only_here = here.1.applied.iter().map(|(partition, last)| last.saturating_sub(elsewhere(partition)));
         only_here.fold(0, u64::saturating_add)
     }
 
     /// The sequence up to which all writes that are complete here are also complete in the lost datacenter, or in
-    /// another mirror of the bytes that it is missing. Such a mirror may have all bytes before it has their rows, so
-    /// that it counts only as far as it has applied the log.
+    /// another datacenter that mirrors the missing bytes. Such a datacenter may have all bytes before it has their
+    /// rows, so it counts only as far as it has applied the log.
     fn through_lost(&self, partition: &PartitionId) -> u64 {
         let (Some(missing), true) = (&self.rebuild.missing, self.rebuild.has_rows) else { return 0 };
         let id = self.here.0;
@@ -250,7 +250,7 @@ mod tests {
             Some(RebuildReport { has_rows, missing: Some(missing) })
         };
         lost.rebuild = missing(false, &[(&both, 900)]);
-        assert_eq!(returning(&lost), (5, 900), "dc-c has less than all");
+        assert_eq!(returning(&lost), (5, 900), "dc-c has only a part of the bytes");
         lost.rebuild = missing(true, &[(&both, 0)]);
         assert_eq!(returning(&lost), (0, 0));
 

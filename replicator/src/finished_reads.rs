@@ -1,4 +1,4 @@
-//! Determines when no read can still need the data that stable-data has passed.
+//! Determines when replaced data that is older than stable-data can no longer be needed by a running read.
 //!
 //! A read that begins after a row was replaced everywhere finds the new row. A read that began earlier may continue for
 //! a limited time (`READ_AFTER_REPLACEMENT_MS_MAX`), so bytes are deleted that much later than stable-data allows.
@@ -13,7 +13,7 @@ use meridian_types::limits::READ_AFTER_REPLACEMENT_MS_MAX;
 /// Added to the duration of a read: clocks of other nodes run a little slower, and a read checks its row between
 /// pieces.
 const MARGIN_MS: u64 = 5_000;
-/// Values that are recorded within this time of each other count as the later one.
+/// At most one value is recorded in this time, which bounds the memory.
 const RESOLUTION_MS: u64 = 1_000;
 
 /// The recent values of stable-data, with the monotonic time at which each was first known here.

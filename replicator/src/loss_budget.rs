@@ -14,8 +14,8 @@
 //! rule can do more for a write that was acknowledged just before its link failed: that write keeps aging until the
 //! link is restored, or the datacenter is lost.
 //!
-//! Invariant: the lag grows while no report arrives, because it is measured from what was reported to the present time,
-//! and never taken from the report.
+//! Invariant: the lag grows while no report arrives, because it is the time from the reported W_data until now. It is
+//! never the lag at the time of the report.
 
 use std::fmt;
 use std::str::FromStr;
@@ -43,7 +43,7 @@ impl WhenUnreachable {
 
 /// The text is not `refuse` or `accept`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("write refuse or accept")]
+#[error("expected refuse or accept")]
 pub struct WhenUnreachableError;
 
 impl FromStr for WhenUnreachable {

@@ -1,16 +1,15 @@
 //! Replication backpressure (`replication_backpressure`): how a source slows its own writers when a reachable
 //! destination does not keep up.
 //!
-//! A destination reports its W_data with each request, as long as only its speed delays it. Everything written up to
-//! W_data is done; the rate at which that total grows is the destination's *speed*. Its *lag* is the age of the oldest
-//! chunk that it does not have yet. When the lag exceeds a limit, chunks pass in order at a multiple of the
-//! destination's speed, however many clients write. The multiple falls as the lag grows. This applies to slow peers
+//! A destination reports its W_data with each request, unless something other than its speed holds it back. Everything
+//! written up to W_data is done; the rate at which that total grows is the destination's *speed*. Its *lag* is the age
+//! of the oldest chunk that it does not have yet. When the lag exceeds a limit, chunks pass in order at a multiple of
+//! the destination's speed, however many clients write. The multiple falls as the lag grows. This applies to slow peers
 //! only: a silent peer slows no write. When a peer returns, the lag that it has accumulated is its *allowance*. The
 //! allowance shrinks by half a second per second, and only lag beyond it slows writes.
 //!
-//! W_data also advances while nothing is written, but seldom. So neither the lag nor the speed is derived from it while
-//! the source is idle: the lag counts from the first chunk after the pause, and so does the time over which the speed
-//! is measured.
+//! While nothing is written, W_data advances only rarely, so it shows neither the lag nor the speed. Both are therefore
+//! measured from the first chunk after such a pause.
 //!
 //! ```text
 //!   chunks pass at   | no bound
@@ -29,10 +28,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use meridian_types::DatacenterId;
 
-/// A lag up to this is the normal cost of closing and reporting.
+/// A lag up to this is normal: it is the time needed to close timestamps and to report them.
 pub const LAG_MS_FREE: u64 = 2_000;
-/// When a destination needs this long for its backlog, chunks pass at exactly its speed; W_data is then a second
-/// further behind.
+/// When a destination needs this long to fetch its backlog, chunks pass at exactly its speed. Its W_data is then behind
+/// by this time plus a second.
 const BACKLOG_MS: u64 = 2_000;
 /// The longest that one chunk waits. Clients time out after a minute without a response.
 pub const WAIT_MS_MAX: u64 = 10_000;
@@ -40,10 +39,11 @@ pub const WAIT_MS_MAX: u64 = 10_000;
 pub const ASK_MS_MAX: u64 = 100;
 /// A destination that has not reported for this long slows no write, and gets an allowance when it reports again.
 pub const REPORT_AGE_MS_MAX: u64 = 2_000;
-/// A destination's speed is measured over this window, and over a quarter of it at least.
+/// A destination's speed is measured over this window, or over at least a quarter of it when there are not enough
+/// reports yet.
 const SPEED_MS: u64 = 4_000;
-/// Progress is reported in steps, as volumes are closed. For a destination that is behind, this many steps are kept,
-/// however old.
+/// Progress is reported in steps, as the closed timestamps of volumes advance. For a destination that is behind, this
+/// many steps are kept, however old.
 const STEPS_MIN: usize = 4;
 /// At least this many bytes pass per second, however slow a destination is.
 const SPEED_MIN: u64 = 256 << 10;
@@ -81,7 +81,7 @@ pub struct WritePressure {
     asked: u64,
     granted: u64,
     granted_at_ms: u64,
-    /// Positions after `granted`, with their cost, of chunks whose clients have disconnected.
+    /// Waiting chunks whose clients have disconnected: the queue position (after `granted`) and the cost of each.
     left: BTreeMap<u64, u64>,
 }
 
@@ -109,7 +109,7 @@ impl WritePressure {
             .map(|at_ms| self.passed.first_after(at_ms).map_or(0, |first_ms| now_ms.saturating_sub(first_ms)));
         let before = self.destinations.remove(&destination);
         let before = before.filter(|before| now_ms.saturating_sub(before.reported_at_ms) <= REPORT_AGE_MS_MAX);
-        // A lag that is unknown, or not known to be caused by speed, counts as missed.
+        // Without a recent report of a lag that speed alone caused, the whole lag becomes the allowance.
         let age_or_all = durable_age_ms.unwrap_or(u64::MAX);
         let (mut allowance_ms, mut done, mut slows) = (age_or_all, VecDeque::new(), false);
         if let Some(before) = before
@@ -213,7 +213,7 @@ impl Destination {
         }
         let ((first_ms, first), (_, last)) = (*self.done.front()?, *self.done.back()?);
         let measured_ms = self.reported_at_ms - first_ms;
-        // Volumes are closed in steps: before the first step arrives, the speed is unknown.
+        // Progress is reported in steps: before the first step arrives, the speed is unknown.
         let needed_ms = if self.done.len() > 1 { SPEED_MS / 4 } else { SPEED_MS };
         (measured_ms >= needed_ms).then(|| {
             let speed = (last.saturating_sub(first) * 1000 / measured_ms).max(SPEED_MIN);
@@ -424,8 +424,8 @@ mod tests {
             [(3 << 20, 1 << 20, 16), (3 << 20, 1 << 20, 40), (30 << 20, 10 << 20, 16), (30 << 20, 20 << 20, 32)]
         {
             let mut world = World::new(demand, supply, clients);
-            // Until the lag is noticed they write at full speed; that backlog takes time while they get half of the
-            // speed.
+            // Until the lag is noticed, the clients write at full speed. That backlog then takes a while to drain,
+            // while they are limited to half of the destination's speed.
             let first = world.run(30);
             assert!(first.lag_ms <= 9_000, "{demand} to {supply} by {clients}: {first:?}");
             let then = world.run(30);
@@ -488,8 +488,8 @@ mod tests {
         pressure.destinations[&dc(2)].slows
     }
 
-    /// While nothing is written, W_data advances only every few seconds, and a burst afterwards is not late because of
-    /// that.
+    /// While nothing is written, W_data advances only every few seconds, which must not count as lag when a burst of
+    /// writes follows.
     #[test]
     fn bursts_after_a_pause_are_not_delayed() {
         for pause_ms in [3_000, 30_000, 3_600_000] {
@@ -523,7 +523,7 @@ mod tests {
     fn a_reconnected_destination_that_does_not_catch_up_delays_writes() {
         let mut pressure = kept_up();
         hear(&mut pressure, 60_000, 63_900, |_| Some(60_000));
-        assert!(!slows(&pressure), "half of the time is given");
+        assert!(!slows(&pressure), "slowed before the allowance was used up");
         hear(&mut pressure, 64_000, 66_000, |_| Some(60_000));
         assert!(slows(&pressure));
     }

@@ -105,7 +105,7 @@ mod tests {
         let serve = PullDecision::Serve { from: Sequence(8) };
         assert_eq!(decide(position(1, 9, 9), 1, position(1, 7, 7), Some(7)), serve);
         assert_eq!(decide(position(1, 9, 9), 1, position(1, 9, 9), Some(9)), PullDecision::UpToDate);
-        assert_eq!(decide(position(2, 9, 9), 1, position(1, 7, 7), Some(7)), serve, "from before an incarnation");
+        assert_eq!(decide(position(2, 9, 9), 1, position(1, 7, 7), Some(7)), serve, "cursor of an older incarnation");
     }
 
     #[test]
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(
             decide(position(2, 450, 45), 1, position(1, 400, 40), Some(40)),
             PullDecision::Serve { from: Sequence(401) },
-            "a peer that had not seen the forgotten entries goes on"
+            "a peer that had not seen the lost entries must be served"
         );
         let of_a_later_life = decide(position(1, 600, 60), 1, position(2, 500, 50), None);
         assert!(matches!(of_a_later_life, PullDecision::Refuse(PullRefusal::BeyondHead { .. })));

@@ -6,7 +6,7 @@
 //! after an admitted request are at most the limit for the span, plus the burst, plus one response; a clock that stops
 //! or steps back adds no tokens.
 
-/// How much time's worth of bytes may arrive at once after an idle period.
+/// After an idle period, the bytes that the rate allows in this time may arrive at once.
 const BURST_MS: u64 = 250;
 /// The smallest range worth a request.
 const RANGE_BYTES_MIN: u64 = 64 << 10;

@@ -93,8 +93,8 @@ impl RelayChoice {
         }
     }
 
-    /// Where to pull from now: the origin if it responds, else the member that has applied most of its log. Without any
-    /// member that responds it is the origin again, unless that was forgotten.
+    /// Where to pull from now: the origin if it responds, else the member that has applied most of its log. If no
+    /// member responds either, the route is the origin, unless it was forgotten.
     pub fn route(&mut self, now_ms: u64, candidates: &[RelayCandidate]) -> Route {
         if !self.silent {
             return Route::Direct;
@@ -120,9 +120,9 @@ impl RelayChoice {
     }
 }
 
-/// The end of an origin's log as a relay may pass it on: the last entry that the relay has applied, closed as far as it
-/// has applied the origin's promise. `own_closed` is the closed timestamp of the relay's own log, which says nothing of
-/// the origin's.
+/// The end of an origin's log as a relay may pass it on: the last entry that the relay has applied, with the origin's
+/// closed timestamp as far as the relay has applied it. `own_closed` is the closed timestamp of the relay's own log,
+/// which says nothing of the origin's.
 pub fn relayed_head(plant: impl Plant, applied: &Cursor, own_closed: Timestamp) -> LogHead {
     let closed = applied.applied_through;
     let closed = if plant.has(Planted::RelayClosesLog) { closed.max(own_closed) } else { closed };
@@ -201,7 +201,10 @@ mod tests {
     proptest! {
         #[test]
         fn only_responding_members_relay_and_only_for_a_silent_origin(
-            steps in prop::collection::vec((0u8..4, prop::collection::vec((2u8..6, 0u64..99_999, any::<bool>()), 0..4)), 1..40),
+            steps in prop::collection::vec(
+                (0u8..4, prop::collection::vec((2u8..6, 0u64..99_999, any::<bool>()), 0..4)),
+                1..40,
+            ),
         ) {
             let (mut choice, mut silent) = (RelayChoice::default(), false);
             for (now_ms, (event, members)) in (0u64..).step_by(700).zip(steps) {
@@ -214,7 +217,7 @@ mod tests {
                 let members: Vec<_> = members.iter().map(|(id, ms, responds)| candidate(*id, *ms, *responds)).collect();
                 match choice.route(now_ms, &members) {
                     Route::Direct => {}
-                    Route::Nowhere => prop_assert!(false, "it was not forgotten"),
+                    Route::Nowhere => prop_assert!(false, "no route although the origin is not forgotten"),
                     Route::Through(relay) => {
                         prop_assert!(silent);
                         prop_assert!(members.iter().any(|member| member.datacenter == relay && member.responds));

@@ -96,7 +96,7 @@ impl<P: Plant> StableView<P> {
     /// (silent-member-counts-zero).
     pub fn add_member(&mut self, member: DatacenterId) {
         if self.members.insert(member) {
-            self.settling = None; // writes of the new member before it had the others' state were not counted
+            self.settling = None; // the pending value does not cover the new member's writes
         }
     }
 
@@ -109,7 +109,7 @@ impl<P: Plant> StableView<P> {
     }
 
     /// Removes a member: from now on nothing waits for it. A forgotten datacenter leaves last, when every survivor has
-    /// applied what its loss means (`forgotten-leaves-last`).
+    /// applied the consequences of its loss (`forgotten-leaves-last`).
     pub fn remove_member(&mut self, member: DatacenterId) {
         if self.members.remove(&member) {
             self.reports.remove(&member);
@@ -118,7 +118,7 @@ impl<P: Plant> StableView<P> {
     }
 
     /// Records the reports of one round. `members` are the members that were committed here when all reports had been
-    /// made. A member that joined in the meantime copies nothing older than these reports, so that it misses nothing
+    /// made. A member that joins later copies a state that is at least as new as these reports, so it needs nothing
     /// that they release (silent-member-counts-zero).
     pub fn round(
         &mut self,

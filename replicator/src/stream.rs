@@ -16,7 +16,7 @@
 //!
 //! Invariants:
 //! - At most one pull and a bounded number of proposals are in flight. Each proposal has a number that is never reused,
-//!   so a response from before a fallback or an election moves only the committed cursor.
+//!   so a late response from before a fallback or an election moves at most the committed cursor.
 //! - A batch is proposed only if it follows everything proposed before it (`check_batch`); `apply` ignores it unless it
 //!   follows what is applied (entry-never-skipped). After any failure the stream falls back to the committed cursor.
 //! - After a failure nothing is pulled ahead: a held stream tries one batch at a time.
@@ -307,8 +307,8 @@ impl Stream {
         }
     }
 
-    /// Processes the result of a proposal, the current cursor: every batch that it covers is applied, whichever node
-    /// proposed it.
+    /// Processes the result of a proposal, which is the partition's current cursor. Every batch that this cursor covers
+    /// is applied, whichever node proposed it.
     fn take_applied(&mut self, now_ms: u64, number: u64, cursor: Cursor, effects: &mut Vec<Effect>) {
         let Phase::Running(pipeline) = &mut self.phase else { return };
         if number < self.first_number {

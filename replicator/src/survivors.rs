@@ -12,7 +12,8 @@ use meridian_types::{DatacenterId, LogPosition, PartitionId, Plant, Planted, Sou
 
 use crate::OriginCursor;
 
-/// Fewest mirrors of a volume whose datacenter was forgotten: each mirror is on one disk.
+/// The minimum number of mirrors of a volume whose datacenter was forgotten. One is not enough, because each mirror is
+/// on a single disk.
 const MIRRORS_MIN: usize = 2;
 
 /// What one survivor has.

@@ -54,7 +54,8 @@ pub enum WatermarkHold {
     Meta,
     /// The source's list of volumes.
     Registry,
-    /// A mirror that is missing bytes or has a parked range, or a volume whose primary closes nothing.
+    /// A mirror that is missing bytes or has a parked range, or a volume whose primary does not advance its closed
+    /// timestamp.
     Volume(VolumeId),
 }
 
@@ -115,8 +116,8 @@ impl<P: Plant> DataWatermark<P> {
     }
 
     /// Goes back to `committed`, because mirrors that were not counted so far are counted from now on
-    /// (closed-before-watermark). What the datacenter has committed stays true, because it counted these mirrors on the
-    /// nodes that held them.
+    /// (closed-before-watermark). The value that the datacenter has committed stays valid, because it counted these
+    /// mirrors on the nodes that held them.
     pub fn restart(&mut self, committed: Timestamp) {
         self.value = self.value.min(committed);
     }

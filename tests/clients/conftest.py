@@ -54,7 +54,7 @@ class Cluster:
 
     def __init__(self):
         self.program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
-        assert self.program, "MERIDIAN_BIN names the binary: run `make test-clients`"
+        assert self.program, "MERIDIAN_BIN is not set and meridian is not on the PATH: run `make test-clients`"
         self.directory = Path(tempfile.mkdtemp(prefix="meridian-clients-"))
         self.ready_file = self.directory / "ready.json"
         self.log = open(self.directory / "log", "wb")
@@ -130,7 +130,7 @@ def cluster():
                         "--id", name, "--display-name", name, "--email", f"{name}@example.com")
         cluster.settle()
         yield cluster
-        assert cluster.process.poll() is None, "the cluster ended by itself"
+        assert cluster.process.poll() is None, "the cluster exited unexpectedly"
         log = (cluster.directory / "log").read_text(errors="replace")
         assert "panicked" not in log, log[max(0, log.index("panicked") - 200):][:2000]
     finally:
@@ -239,7 +239,7 @@ class Signer(botocore.auth.S3SigV4Auth):
 
 
 class Raw:
-    """Sends requests without boto3, which can be changed after they were signed."""
+    """Sends requests without boto3, so that a test can change them after signing."""
 
     def __init__(self, cluster):
         self.cluster = cluster

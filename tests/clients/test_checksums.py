@@ -20,7 +20,7 @@ def xxhash(make):
 DIGESTS = {"SHA1": lambda data: hashlib.sha1(data).digest(), "SHA256": lambda data: hashlib.sha256(data).digest(),
            "SHA512": lambda data: hashlib.sha512(data).digest(), "MD5": lambda data: hashlib.md5(data).digest(),
            "XXHASH64": xxhash(XXHash.new_xxhash64), "XXHASH3": xxhash(XXHash.new_xxhash3_64), "XXHASH128": xxhash(XXHash.new_xxhash3_128)}
-# Of b"123456789": the check values of the CRC catalogue, and the digests.
+# The checksums of b"123456789". The CRC values are the check values of the CRC catalogue.
 CHECKS = {"CRC32": b"\xcb\xf4\x39\x26", "CRC32C": b"\xe3\x06\x92\x83", "CRC64NVME": b"\xae\x8b\x14\x86\x0a\x79\x98\x88",
           **{name: digest(b"123456789") for name, digest in DIGESTS.items()}}
 ALGORITHMS = list(CHECKS)

@@ -39,7 +39,7 @@ def browser():
         pytest.skip("no Chromium is installed")
     expect.set_options(timeout=DEADLINE)
     with sync_api.sync_playwright() as playwright:
-        # The name has no HTTPS, so its pages are not secure contexts.
+        # console.test is served over plain HTTP and is not localhost, so its pages are not secure contexts.
         arguments = ["--no-sandbox", "--host-resolver-rules=MAP console.test 127.0.0.1"]
         browser = playwright.chromium.launch(executable_path=program, args=arguments)
         yield browser
@@ -47,7 +47,7 @@ def browser():
 
 
 class Console:
-    """A tab with the console of one datacenter. It fails the test if the page reports an error or leaves its node."""
+    """A tab with the console of one datacenter. The test fails if the page reports an error or calls another host."""
 
     def __init__(self, browser, rest, **options):
         self.rest, self.problems = rest, []
@@ -60,7 +60,7 @@ class Console:
         self.page.goto(rest + "/ui")
 
     def note(self, message):
-        # Chromium reports each response that is no success, such as the 403 to a wrong key, and a header that it ignores
+        # Chromium reports each unsuccessful response, such as the 403 to a wrong key, and a header that it ignores
         # without TLS.
         expected = ("Failed to load resource", "Cross-Origin-Opener-Policy header has been ignored")
         if message.type == "error" and not any(text in message.text for text in expected):

@@ -215,7 +215,7 @@ def test_a_bucket_with_a_home(cluster, s3, far, farther, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"three", IfMatch=etag)
     assert body(far.get_object(Bucket=bucket, Key="k")) == b"two"
     content = os.urandom(17 * MIB)
-    s3.upload_fileobj(io.BytesIO(content), bucket, "parts")  # ten parts in parallel
+    s3.upload_fileobj(io.BytesIO(content), bucket, "parts")  # several parts in parallel
     assert body(far.get_object(Bucket=bucket, Key="parts")) == content
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "presigned"})
     host, path = url.removeprefix("http://").split("/", 1)

@@ -1,6 +1,6 @@
 """Expiry of temporary credentials, tested with a node whose clock is ahead.
 
-The difference is below the accepted clock skew of signatures and slightly below the shortest lifetime of a session.
+The clock offset is below the skew that signatures tolerate, and slightly below the shortest lifetime of a session.
 So the token expires within seconds, while other requests of the client are still accepted.
 """
 
@@ -30,7 +30,7 @@ class Node:
 
     def __init__(self, directory):
         self.program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
-        assert self.program, "MERIDIAN_BIN names the binary: run `make test-clients`"
+        assert self.program, "MERIDIAN_BIN is not set and meridian is not on the PATH: run `make test-clients`"
         self.directory = directory
         words = ["init", "--dir", directory, "--datacenters", 1, "--port-base", free_ports(), "--partitions", 2]
         subprocess.run([self.program, *map(str, words)], check=True, capture_output=True)

@@ -25,7 +25,7 @@ def session_client(cluster, service, given, datacenter="dc-a"):
 
 
 def role_of(iam, name):
-    """Creates a role with all permissions that users may assume."""
+    """Creates a role that has all permissions and that the user `name` may assume."""
     trust = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]}, "Action": "sts:AssumeRole"}]})
     role = iam.create_role(RoleName=f"role-{fresh_name()}", AssumeRolePolicyDocument=trust)["Role"]
     iam.put_role_policy(RoleName=role["RoleName"], PolicyName="all", PolicyDocument=policy("*"))

@@ -1,4 +1,4 @@
-"""Imports from MinIO, SeaweedFS and Garage, as their makers build them. The programs are taken from the PATH, or installed
+"""Imports from MinIO, SeaweedFS and Garage, all unmodified. The programs are taken from the PATH, or installed
 once from conda-forge with micromamba; where neither is possible, the tests are reported as skipped.
 
 FULL=1 imports 50,000 objects, and compares the speed with that of rclone."""
@@ -105,7 +105,7 @@ def client_of(cluster, keys, datacenter="dc-a"):
 
 
 def date(one):
-    """Listings here have whole seconds, as those of AWS."""
+    """Meridian lists times in whole seconds, as AWS does."""
     return one["LastModified"].replace(microsecond=0)
 
 
@@ -146,7 +146,7 @@ def assert_moved(client, bucket, listed, objects, written):
     """Compares a bucket with its listing at the old store, with the `objects` of `put_all`, and with what clients wrote."""
     here = all_objects(client, bucket)
     assert set(here) == set(listed) | set(written)
-    assert not [key for key in listed if key not in written and here[key] != listed[key]], "dates, ETags and sizes"
+    assert not [key for key in listed if key not in written and here[key] != listed[key]], "date, ETag or size differs"
     links = {key: client.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}) for key in objects | written}
     # Without boto3, which would take most of the time.
     with contextlib.closing(http.client.HTTPConnection(urlsplit(client.meta.endpoint_url).netloc, timeout=60)) as connection:
@@ -286,10 +286,10 @@ def test_clients_of_minio_move_with_their_keys_and_all_versions(cluster, minio, 
     for datacenter in cluster.datacenters:
         admin = client_of(cluster, cluster.admin, datacenter)
         for bucket, versions in old.items():
-            assert all_versions(admin, bucket) == versions, "ids, dates, ETags and sizes of all versions"
+            assert all_versions(admin, bucket) == versions, "the ids, dates, ETags or sizes of the versions differ"
         found = client_of(cluster, user, datacenter)
         assert_moved(found, plain, listed, objects, clients.written)
-        assert client_of(cluster, member, datacenter).head_object(Bucket=plain, Key="parts"), "the policy of its group"
+        assert client_of(cluster, member, datacenter).head_object(Bucket=plain, Key="parts"), "group policy is missing"
         assert settings_of(admin, versioned, locked) == settings
         assert admin.get_object_retention(Bucket=locked, Key="retained")["Retention"] == {"Mode": "GOVERNANCE", "RetainUntilDate": until}
         assert admin.head_object(Bucket=versioned, Key="summed", ChecksumMode="ENABLED")["ChecksumSHA256"] == checksum
@@ -349,7 +349,7 @@ def move(cluster, store, bucket):
     with working_clients(source, bucket, objects) as clients:
         start(cluster, store, name, bucket)
         admin = client_of(cluster, cluster.admin)
-        assert admin.get_object(Bucket=bucket, Key="large")["Body"].read() == objects["large"], "before it has arrived"
+        assert admin.get_object(Bucket=bucket, Key="large")["Body"].read() == objects["large"], "read during the import"
         clients.switch(admin)
         wait_for(cluster, name, "following")
         listed = all_objects(source, bucket)

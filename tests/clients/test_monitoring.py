@@ -50,7 +50,7 @@ class Separate:
     """A cluster with one process for each datacenter, so that one of them can be stopped."""
 
     def __init__(self, directory, disks=None):
-        """`disks` has the data directories of datacenters that have a file system of their own."""
+        """`disks` maps a datacenter to the mount point of its own file system, if it has one."""
         self.disks = disks or {}
         self.program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
         self.directory, base = directory, free_ports()
@@ -70,7 +70,7 @@ class Separate:
     def wait(self, what, is_true):
         deadline = time.monotonic() + READY_DEADLINE_S
         while not is_true():
-            assert time.monotonic() < deadline, f"it took too long until {what}"
+            assert time.monotonic() < deadline, f"timed out waiting until {what}"
             time.sleep(0.1)
 
     def get(self, datacenter, path):
@@ -115,7 +115,7 @@ class Separate:
             drill.wait(READY_DEADLINE_S)
 
     def scrape_with_links_down(self, count):
-        """The first metrics in which so many links are down. Later ones may differ, while a relay is tried."""
+        """The first scrape in which `count` links are down. Later scrapes may differ while a relay is tried."""
         series = {}
 
         def has_count():
@@ -135,7 +135,7 @@ class Separate:
 
 @pytest.fixture(scope="module")
 def separate(tmp_path_factory):
-    """dc-b has a small disk, where one can be mounted."""
+    """dc-b gets a small tmpfs as its disk, if this machine allows mounting one."""
     disk = tmp_path_factory.mktemp("disk")
     with contextlib.ExitStack() as stack:
         has_disk = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", disk], capture_output=True).returncode == 0
@@ -148,7 +148,7 @@ def separate(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def healthy(separate):
-    """The metrics of a cluster without problems, in which everything has happened that adds series."""
+    """The metrics of a cluster without problems, after all series have appeared."""
     separate.cli("bucket", "create", "limited")
     separate.cli("bucket", "set", "limited", "--quota", "1GiB")
     separate.cli("replication", "wait", "--until", "now", "--in", ",".join(DATACENTERS), "--timeout", "60s")
@@ -212,13 +212,13 @@ def test_every_metric_of_the_rules_and_the_dashboard_exists(healthy):
 
 
 def test_every_panel_shows_something(healthy, tmp_path):
-    """An expression without result has wrong labels. No request has failed yet, so successful ones take their place."""
+    """An empty result means that the query has wrong labels. No request has failed yet, so 5xx filters are widened."""
     shown = [f"count({query}) > bool 0".replace('status=~"5.."', 'status=~"..."') for _, query in expressions()]
     evaluate(tmp_path, healthy, [(query, [{"labels": "{}", "value": 1}]) for query in shown])
 
 
 def assert_firing(tmp_path, series, expected):
-    """`expected` has the number of alerts of each name. Whether a minute of lag has passed depends on the machine."""
+    """`expected` has the number of alerts of each name. Lag alerts are ignored: they depend on the machine's speed."""
     samples = [{"labels": f'{{alertname="{name}"}}', "value": count} for name, count in expected.items()]
     firing = 'count by (alertname) (ALERTS{alertstate="firing",alertname!~"MeridianReplicationBehind|MeridianWritesAtRisk"})'
     evaluate(tmp_path, series, [(firing, samples)])

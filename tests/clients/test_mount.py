@@ -1,8 +1,8 @@
 """Common programs on a mounted bucket: git, make, rsync, SQLite, tar, vim and fio. What they write is read through S3
 and through a mount in another datacenter. Tools that are not installed are reported as skipped, and so is everything
-where FUSE is missing. tests/tests/mount.rs has what depends on single operations and on failures.
+where FUSE is missing. tests/tests/mount.rs tests single operations and failures.
 
-FULL=1 measures the speed beside rclone, and listings of many files."""
+FULL=1 also compares the speed with rclone, and measures listings of many files."""
 
 import os
 import signal
@@ -36,7 +36,7 @@ class Mount:
     def wait(self, what, is_true):
         deadline = time.monotonic() + DEADLINE_S
         while not is_true():
-            assert time.monotonic() < deadline, f"it took too long until {what}"
+            assert time.monotonic() < deadline, f"timed out waiting until {what}"
             time.sleep(0.02)
 
     def stop(self):
@@ -54,7 +54,7 @@ class Mount:
 
 @pytest.fixture
 def disk(cluster, bucket, tmp_path):
-    """A mount in dc-a of a bucket of its own, and how to mount it in another datacenter."""
+    """The test's bucket, mounted in dc-a."""
     cluster.settle()  # the bucket is known everywhere
     with Mount(cluster, bucket, tmp_path / "disk", "--datacenter", "dc-a") as directory:
         yield directory
@@ -107,7 +107,7 @@ def test_a_project_is_cloned_built_and_changed(disk, elsewhere, project, s3, buc
     run(tool("git"), "clone", "-q", "--template=", project, here)
     run(tool("make"), "-C", here)
     assert run(here / "sum").stdout == "28\n"
-    assert "up to date" in run(tool("make"), "-C", here).stdout, "files keep their times"
+    assert "up to date" in run(tool("make"), "-C", here).stdout, "the files did not keep their modification times"
     part = here / "src/part1.c"
     part.write_text(part.read_text().replace("return 1;", "return 11;"))
     run(tool("make"), "-C", here)
@@ -157,7 +157,7 @@ def test_sqlite_in_rollback_mode(disk, elsewhere):
         with pytest.raises(ZeroDivisionError), one:
             one.execute("DELETE FROM t")
             raise ZeroDivisionError
-        assert other.execute("SELECT count(*) FROM t").fetchone() == (1000,), "it was rolled back"
+        assert other.execute("SELECT count(*) FROM t").fetchone() == (1000,), "the delete was not rolled back"
         assert other.execute("PRAGMA integrity_check").fetchone() == ("ok",)
     one.close()
     other.close()
@@ -193,7 +193,7 @@ def test_a_rename_moves_no_bytes_where_the_file_was_written(disk, elsewhere, s3,
     (disk / "old").write_bytes(data)
     (disk / "old").chmod(0o600)
     (disk / "old").rename(disk / "new")
-    assert s3.head_object(Bucket=bucket, Key="new")["ETag"].endswith('-3"'), "a copy would have no parts"
+    assert s3.head_object(Bucket=bucket, Key="new")["ETag"].endswith('-3"'), "the rename copied the bytes"
     there = elsewhere()
     (there / "new").rename(there / "copied")
     assert (os.listdir(there), (there / "copied").stat().st_mode & 0o777) == (["copied"], 0o600)
@@ -264,7 +264,7 @@ def test_fio_finds_what_it_wrote_in_random_order(disk, elsewhere):
 
 @pytest.mark.slow
 def test_the_speed_of_a_large_file_beside_rclone(cluster, bucket, tmp_path):
-    """One GiB in turns; each mount begins with an empty cache."""
+    """rclone and the mount take turns at writing and reading 1 GiB. Each mount begins with an empty cache."""
     keys = KEYS["ann"]
     remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": cluster.datacenters["dc-a"]["s3"], "REGION": "dc-a",
               "ACCESS_KEY_ID": keys[0], "SECRET_ACCESS_KEY": keys[1]}

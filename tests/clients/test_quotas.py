@@ -16,7 +16,7 @@ def info(cluster, bucket):
 
 @pytest.fixture(scope="module", autouse=True)
 def counted(cluster, s3):
-    """Waits until the new cluster counts."""
+    """Waits until the new cluster has counted its usage and accepts quotas."""
     name = fresh_name()
     s3.create_bucket(Bucket=name)
     deadline = time.monotonic() + DEADLINE_S

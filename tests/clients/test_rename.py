@@ -60,7 +60,7 @@ def test_headers_that_a_policy_may_require_are_not_ignored(s3, raw, bucket, name
     s3.put_object(Bucket=bucket, Key="old", Body=b"bytes")
     assert raw("PUT", f"/{bucket}/new?renameObject", headers={"x-amz-rename-source": "old", name: value}).status == 400
     moved = raw("PUT", f"/{bucket}/new", headers={"x-amz-copy-source": f"{bucket}/old", "x-meridian-move": "true", name: value})
-    assert moved.status == 200 and keys(s3, bucket) == ["new", "old"], "it is a copy, which applies the header"
+    assert moved.status == 200 and keys(s3, bucket) == ["new", "old"], "with this header, a move must become a copy"
 
 
 def test_a_rename_needs_the_permissions_to_read_delete_and_write(s3, bob, bucket):

@@ -1,4 +1,4 @@
-"""Signatures: errors describe the problem of the signature and reveal nothing else."""
+"""Signatures: errors say what is wrong with the signature and reveal nothing else."""
 
 import datetime
 import http.client
@@ -129,7 +129,7 @@ class TestPresigned:
         assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {"a": "1"}
 
     def test_headers_in_the_query_apply(self, raw, s3, bucket):
-        """The AWS SDK for JavaScript signs them this way, with the checksum of an empty body."""
+        """The AWS SDK for JavaScript moves headers into the query, and adds the checksum of an empty body."""
         said = "x-amz-acl=public-read&x-amz-meta-colour=dark%20blue&x-amz-storage-class=GLACIER_IR&x-amz-tagging=a%3D1%26b%3D2"
         nothing = "x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32"
         assert raw("PUT", f"/{bucket}/k?{said}&{nothing}&x-id=PutObject", body=b"bytes", presign=60).status == 200
@@ -240,7 +240,7 @@ def test_a_signature_may_use_the_date_header(raw, thing):
 
 
 class TestVersion2:
-    """Signature Version 2 of boto3: the default for URLs in the oldest AWS regions, optional for requests."""
+    """Signature Version 2. boto3 uses it for presigned URLs in the oldest AWS regions, and on demand for requests."""
 
     @pytest.fixture(scope="class")
     def client(self, cluster):

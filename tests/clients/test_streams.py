@@ -1,4 +1,4 @@
-"""Bodies in signed chunks, as the SDKs for Java, Go and others send them. Built by hand: boto3 does not support them."""
+"""Bodies in signed chunks, as the SDKs for Java, Go and others send them. Built by hand, as boto3 can't send them."""
 
 import base64
 import binascii

@@ -36,7 +36,7 @@ FORMS = ["header", "url", "version 2 header", "version 2 url"]
 
 
 def signed(form, method, url, headers, content):
-    """The target and the headers of a valid request."""
+    """Signs a request. Returns its target (path and query) and its headers."""
     keys = botocore.credentials.Credentials(*KEYS["ann"])
     request = botocore.awsrequest.AWSRequest(method, url, headers=dict(headers), data=content if form == "header" else b"")
     signers = {"header": lambda: Signer(keys, "s3", "dc-a"), "url": lambda: botocore.auth.S3SigV4QueryAuth(keys, "s3", "dc-a"),
@@ -121,7 +121,7 @@ def test_a_changed_request_is_refused(raw, s3, nobody, bucket, form):
     for _ in range(ROUNDS):
         method, path, headers, content = choice(OPERATIONS)
         if "url" in form and content and method == "POST":
-            continue  # its Content-MD5 is part of the request
+            continue  # it needs a Content-MD5 header, so it is not tested with presigned URLs
         headers = {name: value.format(bucket=bucket) for name, value in headers.items()}
         if path == "?delete":
             import base64

@@ -11,12 +11,12 @@
 use bytes::Bytes;
 
 const MAGIC: &[u8; 8] = b"MDSELF\x00\x01";
-/// The smallest body that can describe itself, in bytes.
+/// The minimum size of a body in bytes: the size of its header.
 pub const BODY_SIZE_MIN: usize = 32;
 
 /// The body of write `number` of `key`, `size` bytes long.
 pub fn describing_body(key: &str, number: u64, size: usize) -> Bytes {
-    assert!(size >= BODY_SIZE_MIN, "a body of {size} bytes can't describe itself");
+    assert!(size >= BODY_SIZE_MIN, "a body of {size} bytes is too small for its header");
     let mut body = Vec::with_capacity(size + 8);
     body.extend_from_slice(MAGIC);
     for word in [number, size as u64, key_hash(key)] {
@@ -39,7 +39,7 @@ pub fn describing_body(key: &str, number: u64, size: usize) -> Bytes {
 pub fn number_of_body(key: &str, body: &[u8]) -> Result<u64, String> {
     if body.len() < BODY_SIZE_MIN || !body.starts_with(MAGIC) {
         let start = &body[..body.len().min(BODY_SIZE_MIN)];
-        return Err(format!("{} bytes that describe nothing, starting with {}", body.len(), hex::encode(start)));
+        return Err(format!("{} bytes without a valid header, starting with {}", body.len(), hex::encode(start)));
     }
     let word = |index: usize| u64::from_le_bytes(body[8 * index..8 * index + 8].try_into().expect("eight bytes"));
     let (number, size) = (word(1), word(2));
@@ -77,7 +77,7 @@ mod tests {
         for at in 0..body.len() {
             let mut flipped = body.clone();
             flipped[at] ^= 1;
-            assert!(number_of_body("k", &flipped).is_err(), "a flip at {at} passed");
+            assert!(number_of_body("k", &flipped).is_err(), "a flipped bit at {at} was not detected");
         }
         assert!(number_of_body("k", &body[..499]).is_err());
         assert!(number_of_body("k", b"").is_err());

@@ -1,4 +1,4 @@
-//! A cluster of real processes: `meridian dev` as one, or a `meridian node` for each node.
+//! A cluster of real processes: a single `meridian dev` process, or one `meridian node` process per node.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -26,7 +26,7 @@ const READY_DEADLINE: Duration = Duration::from_secs(90);
 pub enum Shape {
     /// All datacenters in one `meridian dev`.
     Dev,
-    /// One `meridian node` for each.
+    /// One `meridian node` process per node.
     Nodes,
 }
 
@@ -34,7 +34,7 @@ pub enum Shape {
 pub struct ClusterOptions {
     pub shape: Shape,
     pub datacenters: u16,
-    /// Nodes and racks of each datacenter.
+    /// The number of nodes and racks in each datacenter.
     pub nodes: u16,
     pub racks: u16,
     pub partitions: u16,
@@ -42,7 +42,7 @@ pub struct ClusterOptions {
     pub code: Option<&'static str>,
     /// The binary that writes the cluster's files and runs its nodes, until `set_program`; `None`: the one under test.
     pub program: Option<PathBuf>,
-    /// A datacenter name, and a command such as `strace` with its arguments that runs its process; for `Shape::Nodes`.
+    /// The name of a process, and a command such as `strace` under which it runs. Only for `Shape::Nodes`.
     pub wrapper: Option<(String, Vec<String>)>,
     /// Length of a day in lifecycle rules; for `Shape::Dev`.
     pub lifecycle_day_seconds: Option<u64>,
@@ -79,14 +79,14 @@ pub struct Cluster {
     ready: Value,
     processes: Vec<Process>,
     options: ClusterOptions,
-    /// The binaries that `set_program` has given to processes.
+    /// The binaries chosen with `set_program`, by process name.
     programs: BTreeMap<String, PathBuf>,
     ports: PortRange,
     _own_directory: Option<TempDir>,
 }
 
 struct Process {
-    /// The name of the datacenter, of the node if a datacenter has several, or "dev".
+    /// The name of the datacenter if it has one node, otherwise the name of the node. "dev" for `Shape::Dev`.
     name: String,
     child: Option<Child>,
     /// Whether the child is a wrapper, which starts the node as its own child or replaces itself with it.
@@ -109,7 +109,7 @@ impl Process {
         children.split_whitespace().next().map_or(Some(pid), |child| child.parse().ok())
     }
 
-    /// Sends a signal to the node. A wrapper gets none: it would end and leave the node running.
+    /// Sends a signal to the node, not to its wrapper. A signalled wrapper would exit and leave the node running.
     fn signal(&self, signal: Signal) -> Result<()> {
         let Some(pid) = self.pid() else { return Ok(()) };
         let pid = Pid::from_raw(i32::try_from(pid)?).context("a process id is above 0")?;
@@ -138,7 +138,7 @@ pub fn program() -> PathBuf {
         return path.into();
     }
     let test = std::env::current_exe().expect("a test has a path");
-    let profile = test.ancestors().nth(2).expect("a test lies in deps/ of its profile");
+    let profile = test.ancestors().nth(2).expect("a test binary is in deps/ of its profile");
     let program = profile.join("meridian");
     assert!(program.exists(), "{} is missing: run `cargo build` first, or `make test`", program.display());
     program
@@ -189,7 +189,7 @@ impl Cluster {
         let directory = match (&options.directory, &own) {
             (Some(directory), _) => directory.clone(),
             (None, Some(own)) => own.path().join("cluster"),
-            (None, None) => unreachable!("one of the two is there"),
+            (None, None) => unreachable!("a temporary directory is created if none is given"),
         };
         let (ready, processes, programs) = (Value::Null, Vec::new(), BTreeMap::new());
         Ok(Self { directory, ready, processes, options, programs, ports, _own_directory: own })
@@ -249,7 +249,7 @@ impl Cluster {
         &self.directory
     }
 
-    /// The names of the processes: those of the datacenters if each has one node, else those of the nodes.
+    /// The process names: datacenter names if each datacenter has one node, otherwise node names.
     pub fn nodes(&self) -> Vec<String> {
         if self.options.nodes == 1 {
             return self.datacenters();
@@ -338,14 +338,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node that `meridian node add` or `node replace` has written.
+    /// Starts a node whose files `meridian node add` or `node replace` has written.
     pub fn join(&mut self, name: &str) -> Result<()> {
         self.read_ready_file()?;
         self.processes.push(Process::new(name));
         self.spawn(name)
     }
 
-    /// Kills a node and forgets it. Call it before another node takes its place in the ready file.
+    /// Kills a node and removes it from the list of processes. Call it before another node takes its place in the ready
+    /// file.
     pub fn retire(&mut self, name: &str) -> Result<()> {
         self.kill(name)?;
         self.processes.retain(|process| process.name != name);
@@ -441,7 +442,7 @@ impl Cluster {
 
     fn running(&self, name: &str) -> Result<&Process> {
         let process = self.processes.iter().find(|process| process.name == name && process.child.is_some());
-        process.with_context(|| format!("{name} does not run"))
+        process.with_context(|| format!("{name} is not running"))
     }
 
     /// Sends SIGKILL to all processes, then waits until they have ended.
@@ -476,7 +477,7 @@ impl Cluster {
             });
             let outcome = waited.await.and_then(|()| match is_ready {
                 true => Ok(()),
-                false => bail!("the process of {datacenter} has ended by itself"),
+                false => bail!("the process of {datacenter} exited unexpectedly"),
             });
             if let Err(error) = outcome {
                 let log = self.log(name);

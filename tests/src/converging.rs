@@ -1,5 +1,5 @@
-//! Waiting for the effects of what a test did, with timeouts: requests that are served, a status that shows a fault,
-//! and datacenters that have the same content.
+//! Functions that wait until requests are served, until the status shows a fault, or until all datacenters have the
+//! same content.
 //!
 //! Invariants: every wait polls a condition and has a timeout; the error after a timeout contains the last observation.
 
@@ -18,8 +18,8 @@ pub const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
 /// Within this time a broken link is detected and shown: the timeout of a long poll is 15 s, and that of a status
 /// request 5 s.
 pub const NOTICE_DEADLINE: Duration = Duration::from_secs(30);
-/// Maximum time from the heal until everything is fully replicated: pauses of at most 5 s, and a timeout that was
-/// running at the heal.
+/// Maximum time from healing a link until everything is fully replicated. It covers retry pauses of at most 5 s, and
+/// the timeout of a request that was pending when the link healed.
 pub const CONVERGE_DEADLINE: Duration = Duration::from_secs(30);
 /// Timeout of one `replication wait`.
 const WAIT_TIMEOUT: &str = "5s";
@@ -74,7 +74,7 @@ pub async fn shown(
         if traffic.has_failed() || expected(&screen)? {
             return Ok(screen);
         }
-        ensure!(Instant::now() < until, "status never showed it: {screen}");
+        ensure!(Instant::now() < until, "the status never showed the expected state: {screen}");
         tokio::time::sleep(LOOK_PAUSE).await;
     }
 }
@@ -107,7 +107,7 @@ pub async fn converge(cluster: &Cluster, bucket: &'static str, journal: &Journal
     });
     let [a, b, c] = read;
     let (a, b, c) = tokio::try_join!(a, b, c)?;
-    ensure!(!a.is_empty(), "nothing is left");
+    ensure!(!a.is_empty(), "dc-a has no objects");
     ensure!(a == b, "dc-a and dc-b differ:\n{}", differences(&a, &b));
     ensure!(a == c, "dc-a and dc-c differ:\n{}", differences(&a, &c));
     let winners = journal.ledger.keys().into_iter().map(|key| (a.get(&key).map(|found| found.number), key));
@@ -116,9 +116,9 @@ pub async fn converge(cluster: &Cluster, bucket: &'static str, journal: &Journal
     contented(cluster).await?;
     let (responded, unreachable) = (journal.responded(), journal.unreachable());
     println!(
-        "{responded} requests served, {unreachable} of them to be asked again; all was everywhere after {waited:?}"
+        "{responded} requests served, {unreachable} of them with a retryable 503; fully replicated after {waited:?}"
     );
-    ensure!(unreachable * 100 <= responded, "{unreachable} of {responded} reads had to be asked again");
+    ensure!(unreachable * 100 <= responded, "{unreachable} of {responded} requests got a retryable 503");
     Ok(())
 }
 

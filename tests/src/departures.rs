@@ -10,9 +10,9 @@ use crate::{Cluster, command_at};
 /// How long the command and its repetitions may take on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Forgets lost datacenters by a command at `asked`, and returns its output for the last one. The command is repeated
-/// while the links to a datacenter still count as working. The lists of lost writes are `NAME-lost.jsonl` in the
-/// directory of the cluster.
+/// Runs `dc forget` at `asked` for the lost datacenters, and returns its output for the last one. The command is
+/// retried while it refuses because a lost datacenter still counts as reachable. The lists of lost writes are
+/// `NAME-lost.jsonl` in the directory of the cluster.
 ///
 /// # Errors
 /// The command fails for another reason, or does not end.
@@ -26,7 +26,7 @@ pub async fn forget(cluster: &Cluster, asked: &str, lost: &[&str]) -> Result<Val
     let until = Instant::now() + DEADLINE;
     loop {
         let output = tokio::time::timeout(DEADLINE, command_at(cluster, asked, &words)).await;
-        let output = output.context("dc forget does not end")??;
+        let output = output.context("dc forget timed out")??;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.success() {
             let printed = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();

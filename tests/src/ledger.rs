@@ -3,8 +3,8 @@
 //! Each key is a register. Its mutations are intervals of a logical clock, from the request to the response. A mutation
 //! with an unknown outcome may take effect at any moment until `settle` declares that none is running any more. A value
 //! that a reader finds is *too old* if a later mutation was acknowledged and must be visible to that reader. Later
-//! means that it began after the value's own mutation had ended, in the same datacenter. This is linearizability inside
-//! a datacenter, and a lower bound of it between datacenters: the order of writes in different datacenters is not
+//! means that it began after the value's own mutation had ended, in the same datacenter. Inside a datacenter, this is
+//! linearizability. Between datacenters the check is weaker: the order of writes in different datacenters is not
 //! checked here.
 //!
 //! It does no I/O and is independent of the protocol.
@@ -57,7 +57,7 @@ struct Mutation {
     begun: Moment,
     ended: Option<Moment>,
     outcome: Outcome,
-    /// When a reader in `datacenter` found a later state.
+    /// When a reader in `datacenter` first found a later value than this one.
     overtaken: Option<Moment>,
 }
 
@@ -254,8 +254,8 @@ fn is_possible(mutations: &[Mutation], index: usize, reader: Reader<'_>) -> bool
 fn describe(key: &str, found: Option<u64>, mutations: &[Mutation], reader: Reader<'_>) -> String {
     const SHOWN: usize = 12;
     let value = |value: Option<u64>| value.map_or("nothing".to_owned(), |number| format!("write {number}"));
-    let mut text = format!("{key}: {} found {}, which nothing explains.", reader.datacenter, value(found));
-    text += &format!(" The read began at {}, replicated is {}.", reader.began.0, reader.replicated.0);
+    let mut text = format!("{key}: {} found {}, which is impossible.", reader.datacenter, value(found));
+    text += &format!(" The read began at {}; replication was awaited up to {}.", reader.began.0, reader.replicated.0);
     let skipped = mutations.len().saturating_sub(SHOWN);
     for mutation in mutations.iter().filter(|other| other.value == found).take(2).chain(&mutations[skipped..]) {
         let Mutation { value: of, datacenter, begun, ended, outcome, overtaken } = mutation;
@@ -297,7 +297,7 @@ mod tests {
         write(&ledger, A, 1, Outcome::Acknowledged);
         assert!(!finds(&ledger, A, None));
         assert!(finds(&ledger, A, Some(1)));
-        assert!(finds(&ledger, B, None), "it need not be there yet");
+        assert!(finds(&ledger, B, None), "the write need not have reached dc-b yet");
         assert!(!finds_after_wait(&ledger, B, None));
     }
 
@@ -337,14 +337,14 @@ mod tests {
         write(&seen, A, 2, Outcome::Unknown);
         seen.settle();
         assert!(finds(&seen, A, Some(2)));
-        assert!(!finds(&seen, A, Some(1)), "it was seen, and is gone");
+        assert!(!finds(&seen, A, Some(1)), "write 2 was read, so write 1 must not return");
 
         let unseen = Ledger::default();
         write(&unseen, A, 1, Outcome::Acknowledged);
         write(&unseen, A, 2, Outcome::Unknown);
         unseen.settle();
         assert!(finds(&unseen, A, Some(1)));
-        assert!(!finds(&unseen, A, Some(2)), "it had not happened, and nobody can send it any more");
+        assert!(!finds(&unseen, A, Some(2)), "write 2 must not appear after the ledger has settled");
     }
 
     #[test]
@@ -371,8 +371,8 @@ mod tests {
         let ledger = Ledger::default();
         write(&ledger, A, 1, Outcome::Acknowledged);
         write(&ledger, B, 2, Outcome::Acknowledged);
-        assert!(finds(&ledger, A, Some(1)), "not there yet");
+        assert!(finds(&ledger, A, Some(1)), "write 2 need not have reached dc-a yet");
         assert!(finds_after_wait(&ledger, A, Some(2)));
-        assert!(!finds_after_wait(&ledger, A, Some(1)), "it was overtaken");
+        assert!(!finds_after_wait(&ledger, A, Some(1)), "write 2 was read, so write 1 must not return");
     }
 }

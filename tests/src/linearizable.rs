@@ -1,5 +1,5 @@
-//! C1: checks whether the history of one key has an order that is consistent with what every client observed (Herlihy
-//! and Wing 1990), with the search of Wing and Gong (1993) and the cached states of Lowe (2017).
+//! Checker C1: tests whether the history of one key has an order that is consistent with what every client observed
+//! (Herlihy and Wing 1990), with the search of Wing and Gong (1993) and the cached states of Lowe (2017).
 //!
 //! The key is a register: a write sets it, a delete clears it, a read returns its value. Each operation takes effect at
 //! one moment between its start and its end. If its response was lost, it takes effect at any moment after its start,
@@ -95,7 +95,7 @@ pub fn check_linearizable(history: &[Operation]) -> Result<(), String> {
     let state = furthest.expect("there was a first state");
     let stuck: Vec<&Operation> =
         (0..operations.len()).filter(|index| !state.is_done(*index)).map(|index| &operations[index]).take(8).collect();
-    Err(format!("with {:?} in it after {furthest_count} operations, no order explains {stuck:#?}", state.value))
+    Err(format!("the key holds {:?} after {furthest_count} operations; no order explains {stuck:#?}", state.value))
 }
 
 /// Removes operations that do not affect the result: reads without a response, and writes with an unknown outcome whose
@@ -162,8 +162,8 @@ mod tests {
         assert!(with(&[read(11, 12, Some(1)), read(13, 14, Some(1))]));
         assert!(with(&[read(11, 12, Some(2))]));
         assert!(with(&[read(2, 3, Some(1)), read(4, 5, Some(2)), read(11, 12, Some(2))]));
-        assert!(!with(&[read(11, 12, Some(1)), read(13, 14, Some(2))]), "both are over");
-        assert!(!with(&[read(2, 3, Some(1)), read(4, 5, Some(2)), read(6, 7, Some(1))]), "there and back");
+        assert!(!with(&[read(11, 12, Some(1)), read(13, 14, Some(2))]), "the value changed after both writes ended");
+        assert!(!with(&[read(2, 3, Some(1)), read(4, 5, Some(2)), read(6, 7, Some(1))]), "write 1 reappeared");
     }
 
     #[test]

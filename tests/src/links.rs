@@ -21,7 +21,7 @@ const CROSSING: [&str; 2] = ["grpc", "bulk"];
 /// A running cluster and the links between its datacenters.
 pub struct LinkedCluster {
     pub cluster: Cluster,
-    /// By requesting and requested datacenter.
+    /// The proxies for each pair of datacenters: (sender of the requests, receiver).
     links: BTreeMap<(String, String), Vec<LinkProxy>>,
 }
 
@@ -90,7 +90,7 @@ impl LinkedCluster {
         self.links.values().flatten().map(LinkProxy::control)
     }
 
-    /// Loses every byte that one datacenter sends to another, in requests and responses.
+    /// Drops every byte that one datacenter sends to another, in requests and responses.
     pub fn lose(&self, from: &str, to: &str) {
         self.asks(from, to).for_each(|link| link.set_flow(Direction::Forward, Flow::Lost));
         self.asks(to, from).for_each(|link| link.set_flow(Direction::Backward, Flow::Lost));
@@ -120,7 +120,7 @@ impl NodeLinks {
                 if !names.iter().any(|name| name == node) || !names.contains(&asking) {
                     continue;
                 }
-                // A node listens at the addresses that it has for itself.
+                // A node's own entry is left unchanged, because the node listens on those addresses.
                 let crosses = |name: &str| name != asking && (name == node || asking == node);
                 for (entry, _) in nodes.into_iter().zip(names).filter(|(_, name)| crosses(name)) {
                     for plane in CROSSING {
@@ -135,7 +135,7 @@ impl NodeLinks {
         Ok(Self(proxies))
     }
 
-    /// Limits each connection's link in both directions; `None` removes the limit.
+    /// Limits the bandwidth of each link in both directions; `None` removes the limit.
     pub fn set_rate(&self, bytes_per_s_max: Option<NonZeroU64>) {
         for proxy in &self.0 {
             Direction::BOTH.into_iter().for_each(|direction| proxy.control().set_rate(direction, bytes_per_s_max));
@@ -186,5 +186,5 @@ fn tables<'a>(table: &'a mut toml::Table, name: &str) -> Result<impl Iterator<It
 }
 
 fn text(table: &toml::Table, name: &str) -> Result<String> {
-    Ok(table.get(name).and_then(toml::Value::as_str).with_context(|| format!("{name} is no text"))?.to_owned())
+    Ok(table.get(name).and_then(toml::Value::as_str).with_context(|| format!("{name} is not a string"))?.to_owned())
 }

@@ -1,7 +1,7 @@
 //! Clients that write, overwrite, delete, upload in parts and read concurrently, and record the outcomes in the ledger.
 //!
-//! Invariants: a healthy cluster accepts every request, so a 4xx is a fault of the cluster; an upload that a crash
-//! interrupts is continued by the same client, as S3 guarantees; every value that is read is checked.
+//! Invariants: a healthy cluster accepts every request, so a 4xx is a fault of the cluster; after a crash, a client
+//! continues its multipart upload, which S3 guarantees to be possible; every value that is read is checked.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,11 +18,11 @@ use crate::ledger::{Ledger, Moment, Outcome, Reader, Ticket};
 use crate::random::Random;
 use crate::s3::{HttpResponse, S3, object_path};
 
-/// Keys that only one client mutates.
+/// Number of keys that only one client mutates.
 const OWN_KEYS: u64 = 8;
-/// Keys that only one client mutates, by multipart uploads.
+/// Number of keys that only one client mutates, by multipart uploads.
 const UPLOAD_KEYS: u64 = 2;
-/// Keys that all clients of all datacenters mutate.
+/// Number of keys that all clients of all datacenters mutate.
 const SHARED_KEYS: u64 = 12;
 /// The minimum size of all parts except the last, in bytes.
 const PART_SIZE_MIN: usize = 5 << 20;
@@ -48,10 +48,11 @@ fn was_never_sent(error: &anyhow::Error) -> bool {
     error.downcast_ref::<hyper_util::client::legacy::Error>().is_some_and(|error| error.is_connect())
 }
 
-/// The number of the write in a response to GET; the inner `None` if the key does not exist.
+/// The number of the write in a response to GET. Returns `Some(None)` if the key does not exist, and `None` if the
+/// response is inconclusive, such as a 503.
 ///
 /// # Errors
-/// The bytes do not belong to a write of that key. The outer `None` means that the response is inconclusive.
+/// The bytes do not belong to a write of that key, or the status is unexpected.
 pub fn found_in(key: &str, response: &Result<HttpResponse>) -> Result<Option<Option<u64>>> {
     let Ok(response) = response else { return Ok(None) };
     match response.status {
@@ -220,7 +221,7 @@ impl LoadClient {
                 response.status = StatusCode::INTERNAL_SERVER_ERROR; // S3 may report an error after a 200
             }
             if outcome_of(&response) != Outcome::Acknowledged {
-                self.upload = Some(upload); // repeated later: a repeated Complete gets the remembered response
+                self.upload = Some(upload); // retried later; a repeated Complete gets the original response
             }
             return self.end(ledger, Some(&ticket), &response);
         }
@@ -293,7 +294,7 @@ impl Load {
     {
         let failed = || self.failed.load(Ordering::Relaxed);
         let waited = wait_until(what, PROGRESS_DEADLINE, async || failed() || condition().await).await;
-        waited.with_context(|| format!("the last trouble was {:?}", self.trouble.lock().expect("nobody panics here")))
+        waited.with_context(|| format!("the last failure was {:?}", self.trouble.lock().expect("nobody panics here")))
     }
 
     /// Lets the clients complete their pending requests, and returns them.

@@ -1,5 +1,4 @@
-//! Facilities of the machine that fault tests need beyond a user's rights: a disk whose power can be cut, failing
-//! syncs.
+//! Support for fault tests that need special privileges or tools, for example to cut a disk's power or to fail syncs.
 //!
 //! If the machine does not have one of them, the test does not fail: it prints what is missing, and ends.
 
@@ -17,7 +16,7 @@ impl fmt::Display for Lacking {
     }
 }
 
-/// Reports on standard error that a test was skipped; not by a macro, whose output the test runner would capture.
+/// Reports on standard error that a test was skipped. The test runner would capture the output of `eprintln!`.
 pub fn skipped(test: &str, why: &Lacking) {
     let _ = writeln!(std::io::stderr(), "skipped: {test}: {why}");
 }

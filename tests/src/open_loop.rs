@@ -29,7 +29,7 @@ pub struct Served {
 }
 
 impl Served {
-    /// The latency that this share of the requests did not exceed.
+    /// The latency at a percentile; `share` is 0.99 for p99.
     pub fn percentile(&self, share: f64) -> Duration {
         let last = self.latencies.len().saturating_sub(1);
         self.latencies.get((last as f64 * share).round() as usize).copied().unwrap_or_default()
@@ -113,7 +113,7 @@ impl OpenLoop {
             1..4 => drop(self.s3.call(Method::PUT, &path, &[], vec![1; BODY_SIZE]).await?.ok()?),
             _ => {
                 let found = self.s3.call(Method::GET, &path, &[], Bytes::new()).await?.ok()?;
-                ensure!(found.body == vec![1; BODY_SIZE], "{path} has other bytes");
+                ensure!(found.body == vec![1; BODY_SIZE], "{path} has wrong content");
             }
         }
         Ok(())
@@ -124,7 +124,7 @@ impl OpenLoop {
             return self.s3.put(&self.bucket, "large-too", vec![2; LARGE_SIZE]).await.map(drop);
         }
         let found = self.s3.get(&self.bucket, "large").await?;
-        ensure!(found.is_some_and(|body| body == vec![2; LARGE_SIZE]), "the large object has other bytes");
+        ensure!(found.is_some_and(|body| body == vec![2; LARGE_SIZE]), "the large object has wrong content");
         Ok(())
     }
 }

@@ -19,9 +19,9 @@ const INSIDE: &str = "MERIDIAN_OWN_NETWORK";
 /// The group id of the partitioned node's process; not used by anything else here.
 const GROUP: &str = "47113";
 
-/// Returns whether the caller, the test with this name, should continue. Outside of a namespace, it runs the test again
-/// inside one and returns false when that has passed, or when this machine does not support it: then it reports that
-/// the test is skipped.
+/// Returns whether the calling test should continue, which is true only inside the namespace. Outside, it runs the test
+/// named `test` again in a new namespace and returns false. If this machine does not support namespaces, it reports the
+/// test as skipped and returns false.
 ///
 /// # Errors
 /// The test failed inside the namespace.
@@ -40,7 +40,7 @@ pub fn in_own_network(test: &str) -> Result<bool> {
         .args(["--exact", test, "--nocapture"])
         .env(INSIDE, "1")
         .status()?;
-    ensure!(status.success(), "{test} has failed in a network of its own");
+    ensure!(status.success(), "{test} failed in its network namespace");
     Ok(false)
 }
 
@@ -58,7 +58,7 @@ pub fn parting_wrapper() -> Vec<String> {
 
 /// A node that runs under `parting_wrapper` in a datacenter with several nodes, and the other nodes.
 pub struct Parting {
-    /// The ports at which the node receives requests of other nodes, and those of the others; TCP and UDP.
+    /// The TCP and UDP ports for traffic between nodes: those of this node, and those of the others.
     own: Ports,
     others: Ports,
 }
@@ -73,7 +73,7 @@ impl Parting {
     /// # Errors
     /// Outside of such a namespace, or if the node's file can't be read.
     pub fn of(cluster: &Cluster, node: &str) -> Result<Self> {
-        ensure!(std::env::var_os(INSIDE).is_some(), "filters are set only in a network of the test's own");
+        ensure!(std::env::var_os(INSIDE).is_some(), "packet filters must not be set outside the test's namespace");
         let path = cluster.node_directory(node).join("node.toml");
         let file: toml::Table = toml::from_str(&std::fs::read_to_string(path)?)?;
         let (mut own, mut others) = (Ports::default(), Ports::default());
@@ -87,7 +87,7 @@ impl Parting {
             ports.tcp.extend([port("grpc")?, port("bulk")?]);
             ports.udp.push(port("gossip")?);
         }
-        ensure!(!own.tcp.is_empty() && !others.tcp.is_empty(), "{node} and others");
+        ensure!(!own.tcp.is_empty() && !others.tcp.is_empty(), "{node} or the other nodes are missing in node.toml");
         Ok(Self { own, others })
     }
 

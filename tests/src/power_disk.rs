@@ -87,7 +87,7 @@ impl Drop for PowerDisk {
             !self.mounted || run("umount", &[mount_point]).is_ok() || run("umount", &["--lazy", mount_point]).is_ok();
         let detached = run("losetup", &["--detach", &self.device]);
         if !unmounted || detached.is_err() {
-            eprintln!("{} at {mount_point} stays behind: {detached:?}", self.device);
+            eprintln!("could not clean up {} at {mount_point}: {detached:?}", self.device);
         }
     }
 }

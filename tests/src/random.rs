@@ -37,7 +37,7 @@ impl Random {
         word ^ (word >> 31)
     }
 
-    /// Below `bound`, which is above 0.
+    /// A number in `0..bound`. `bound` must not be 0.
     pub fn below(&self, bound: u64) -> u64 {
         self.next() % bound
     }

@@ -117,7 +117,7 @@ fn shown(response: &Result<HttpResponse>) -> String {
     }
 }
 
-/// The content in a response, after checking it; `None` for an inconclusive one, such as a 503.
+/// Checks a response and returns its content. Returns `None` if the response is inconclusive, such as a 503.
 fn judged(
     key: &str,
     response: &Result<HttpResponse>,

@@ -42,9 +42,9 @@ pub fn data_file(cluster: &Cluster, node: &str, volume: &Value) -> Result<PathBu
     found.with_context(|| format!("{node} has no file of volume {volume}"))
 }
 
-/// Waits until every volume of the node's datacenter is open or sealed, and all its replicas have the same bytes: whole
-/// files of sealed volumes, and open ones up to the shortest length. There must be no writes meanwhile. Returns the
-/// number of replicas that were compared with another one.
+/// Waits until every volume of the node's datacenter is open or sealed, and all its replicas have the same bytes.
+/// Sealed volumes are compared completely, and open ones up to the length of the shortest replica. There must be no
+/// writes meanwhile. Returns the number of replicas that were compared with another one.
 ///
 /// # Errors
 /// Some replicas still differ after the timeout.
@@ -66,8 +66,8 @@ pub async fn replicas_become_equal(cluster: &Cluster, node: &str) -> Result<usiz
     }
 }
 
-/// Clears in all files every range that is a gap in any of them, because each node returns the space of deleted needles
-/// independently.
+/// Zeroes in all files every range that is a gap in any of them. Gaps differ between replicas, because each node frees
+/// the space of deleted needles independently.
 fn clear_gaps(files: &mut [(String, Vec<u8>)]) {
     let gaps: Vec<Range<usize>> = files.iter().flat_map(|(_, bytes)| gaps(bytes)).collect();
     for (_, bytes) in files {
@@ -106,7 +106,7 @@ fn compare(cluster: &Cluster, node: &str) -> Result<usize> {
     let mut compared = 0;
     for volume in volumes(cluster, node)? {
         let sealed = volume["state"] == "sealed";
-        ensure!(sealed || volume["state"] == "open", "it is not settled: {volume:#}");
+        ensure!(sealed || volume["state"] == "open", "the volume is neither open nor sealed: {volume:#}");
         let mut files: Vec<(String, Vec<u8>)> = Vec::new();
         for copy in volume["copies"].as_array().context("copies")?.iter().filter(|copy| copy["role"] != "mirror") {
             let name = copy["node"].as_str().context("a copy has a node")?;

@@ -30,7 +30,7 @@ pub struct Lag {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exposure {
     pub writes_without_copy: u64,
-    /// For each other datacenter.
+    /// The bytes that each other datacenter does not have yet.
     pub missing_bytes: Vec<u64>,
     /// Whether this is the last known state of a datacenter that does not respond.
     pub stale: bool,
@@ -97,7 +97,7 @@ impl ReplicationScreen {
     pub fn exposure(&self, datacenter: &str) -> Result<Exposure> {
         let mut rows = self.0["exposure"].as_array().into_iter().flatten();
         let row = rows.rfind(|row| row["datacenter"] == datacenter);
-        let row = row.with_context(|| format!("nothing is said of the loss of {datacenter} in {self}"))?;
+        let row = row.with_context(|| format!("the status has no exposure row for {datacenter}: {self}"))?;
         let missing = row["missing"].as_array().into_iter().flatten();
         Ok(Exposure {
             writes_without_copy: row["writes_without_copy"].as_u64().context("a number of writes")?,
@@ -106,7 +106,7 @@ impl ReplicationScreen {
         })
     }
 
-    /// The clock of a datacenter minus that of the one that responded.
+    /// How far the clock of `datacenter` is ahead of the clock of the datacenter that returned this status.
     pub fn clock_offset_ms(&self, datacenter: &str) -> Option<i64> {
         let rows = self.0["datacenters"].as_array()?;
         rows.iter().find(|row| row["name"] == datacenter)?["clock_offset_ms"].as_i64()

@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 pub struct Rest {
     endpoint: String,
     credentials: Option<Credentials>,
-    /// The service of the signatures, and what is put before the path after signing.
+    /// The service name in signatures. `prefix` is prepended to the path after signing.
     service: &'static str,
     prefix: &'static str,
     http: Client<HttpConnector, Full<Bytes>>,
@@ -43,7 +43,7 @@ impl Rest {
         Self { credentials: Some(credentials), ..self.clone() }
     }
 
-    /// The same client for S3 as the web console uses it: the signature does not cover the beginning of the path.
+    /// The same client for S3 under `/ui/s3`, as the web console uses it. The signature does not cover that prefix.
     pub fn s3_of_console(&self) -> Self {
         Self { service: "s3", prefix: "/ui/s3", ..self.clone() }
     }
@@ -88,7 +88,7 @@ impl Rest {
     /// Sends a GET that must succeed, and returns its JSON.
     pub async fn json(&self, path: &str) -> Result<Value> {
         let response = self.get(path).await?.ok()?;
-        ensure!(response.header("content-type") == Some("application/json"), "{path} is no JSON");
+        ensure!(response.header("content-type") == Some("application/json"), "{path} did not return JSON");
         Ok(serde_json::from_slice(&response.body)?)
     }
 }

@@ -1,9 +1,9 @@
 //! Writers on both sides of a cut that mutate the same keys, and the expected result.
 //!
-//! Every mutation of a key begins a margin after its last one has ended, wherever that was sent. The test is one
-//! process with one clock, so the order of its requests is the order of their stamps. For each key it therefore knows
-//! in advance which write wins, and which writes each datacenter sees lose. Nothing that the cluster reports is used
-//! for this.
+//! A mutation of a key begins at least `MARGIN` after the previous one has ended, in whichever datacenter. The test is
+//! one process with one clock, so the order of its requests is the order of their stamps. For each key it therefore
+//! knows in advance which write wins, and which conflicts each datacenter detects. Nothing that the cluster reports is
+//! used for this.
 //!
 //! Each key has two writers: the datacenter that is cut off, and one of the others. Invariants: a request that is not
 //! served immediately is a fault; a read on one side returns exactly the last write of that side.
@@ -28,10 +28,10 @@ use crate::s3::{HttpResponse, S3, object_path};
 /// Time between two mutations of one key: far more than the difference between a stamp and the wall clock on one
 /// machine.
 const MARGIN: Duration = Duration::from_millis(10);
-/// A later response is a fault.
+/// A response that takes longer is a fault.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
-/// How far a stamp may be outside of the time between request and response, in milliseconds, because stamps are
-/// compared in whole ones.
+/// How far a stamp may lie outside the interval from request to response. It allows for rounding, because stamps are
+/// compared in whole milliseconds.
 const STAMP_MARGIN_MS: u64 = 1;
 
 /// One acknowledged mutation of a shared key.
@@ -85,7 +85,8 @@ pub struct Rivalry {
 }
 
 impl Rivalry {
-    /// Writes the first version of every key in the datacenter of its rival: it must be everywhere before the cut.
+    /// Writes the first version of every key in the datacenter of its rival. The caller must wait for their replication
+    /// before the cut.
     ///
     /// # Errors
     /// A write is not served.
@@ -132,8 +133,8 @@ impl Rivalry {
         self.keys().iter().map(last).collect()
     }
 
-    /// Every write that a datacenter sees lose to a concurrent one, if all writes of the other side arrive together, in
-    /// their order, after the last write of this side.
+    /// The conflicts that a datacenter detects. Assumes that the writes of the other side arrive in order, and all of
+    /// them after the last write of this side.
     pub fn losses_seen_in(&self, datacenter: &str) -> Vec<Loss> {
         let mut losses = Vec::new();
         for key in self.keys().iter() {
@@ -157,7 +158,8 @@ impl Rivalry {
         losses
     }
 
-    /// Every write that any datacenter sees lose, once, with the greatest winner.
+    /// The conflicts that any datacenter detects. Each losing write appears once, with the newest write that it lost
+    /// to.
     pub fn losses(&self, datacenters: &[&str]) -> Vec<Loss> {
         let mut greatest: BTreeMap<(String, u64), Loss> = BTreeMap::new();
         for loss in datacenters.iter().flat_map(|datacenter| self.losses_seen_in(datacenter)) {
@@ -246,7 +248,7 @@ impl Rivalry {
         Ok(())
     }
 
-    /// The key is not mutated meanwhile, and nothing crosses the cut.
+    /// Checks that a read returns the last write of this side. The key is reserved, and nothing crosses the cut.
     async fn read(&self, s3: &S3, datacenter: &str, index: usize, name: &str) -> Result<()> {
         let expected = {
             let keys = self.keys();
@@ -255,7 +257,7 @@ impl Rivalry {
             last.and_then(|(_, mutation)| mutation.value)
         };
         let response = self.served(s3, Method::GET, &object_path(self.bucket, name), Bytes::new()).await?;
-        let found = found_in(name, &Ok(response))?.context("a response that is served says something")?;
+        let found = found_in(name, &Ok(response))?.context("the response is inconclusive")?;
         ensure!(found == expected, "{name} in {datacenter} is write {found:?}; this side wrote {expected:?} last");
         Ok(())
     }

@@ -23,7 +23,7 @@ pub enum RowFault {
     Changed,
 }
 
-/// Changes the row of an object's null version. `data` is the data directory of a node that does not run.
+/// Changes the row of an object's null version. `data` is the data directory of a stopped node.
 ///
 /// # Errors
 /// The store can't be opened, or has no such object.

@@ -102,8 +102,8 @@ impl S3 {
         tokio::time::timeout(DEADLINE, exchange).await.with_context(|| format!("{path}: no response in time"))?
     }
 
-    /// The bytes of a signed request's head, for a body of `length` bytes with this hash, for clients that send the
-    /// request themselves.
+    /// Returns the signed head of a request whose body has this length and hash. For tests that write to the socket
+    /// themselves.
     pub fn signed_head(
         &self,
         method: Method,

@@ -13,7 +13,7 @@ use crate::cluster::wait_until;
 
 /// Interval between two transfers of a slow client.
 const STEP: Duration = Duration::from_secs(1);
-/// Pause between the connections of two clients: the accept queue of a port holds 1024.
+/// Pause between two connection attempts, so that the port's accept queue of 1024 does not overflow.
 const CONNECT_PAUSE: Duration = Duration::from_micros(500);
 /// Timeout until all clients have started their transfers.
 const BEGIN_DEADLINE: Duration = Duration::from_secs(120);
@@ -81,7 +81,7 @@ impl SlowRequest {
         seen.begun.fetch_add(1, Ordering::Relaxed);
         while size > 0 {
             tokio::time::sleep(STEP).await;
-            size = stream.read(&mut piece).await.context("read on")?;
+            size = stream.read(&mut piece).await.context("read the body")?;
         }
         anyhow::bail!("the response ended early")
     }
@@ -91,7 +91,7 @@ impl SlowRequest {
         let mut response = vec![0; 500];
         while left > 0 {
             let size = left.min(zeros.len());
-            stream.write_all(&zeros[..size]).await.context("send on")?;
+            stream.write_all(&zeros[..size]).await.context("send the body")?;
             if left == self.body_size {
                 seen.begun.fetch_add(1, Ordering::Relaxed);
             }

@@ -45,7 +45,7 @@ impl SyncFault {
         let probe = Self::new(SyncAnswer::Failure, "1", Vec::new()).map_err(|error| lacking(error.to_string()))?;
         let file = probe.directory.path().join("probe");
         std::fs::write(&file, "probe").map_err(|error| lacking(error.to_string()))?;
-        let file = file.to_str().ok_or_else(|| lacking("the temporary directory's name is no text".to_owned()))?;
+        let file = file.to_str().ok_or_else(|| lacking("the temporary path is not UTF-8".to_owned()))?;
         let words = probe.wrapper();
         let words: Vec<&str> = words.iter().map(String::as_str).chain(["sync", "--data", file]).collect();
         let outcome = run(words[0], &words[1..]);

@@ -20,7 +20,7 @@ pub fn http_client(ca_pem: Option<&str>) -> HttpClient {
     let mut roots = RootCertStore::empty();
     if let Some(pem) = ca_pem {
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).expect("a cluster's CA is PEM");
-        roots.add(certificate).expect("a cluster's CA is one");
+        roots.add(certificate).expect("a cluster's CA certificate is valid");
     }
     let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()

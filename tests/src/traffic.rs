@@ -31,10 +31,10 @@ use crate::s3::{HttpResponse, S3, object_path};
 /// Number of keys of one client, and of keys that it shares with the clients of the same number.
 const OWN_KEYS: u64 = 24;
 const SHARED_KEYS: u64 = 12;
-/// A later response is a fault. Generous, because the disk is shared with other tests.
+/// A response that takes longer is a fault. Generous, because the disk is shared with other tests.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
-/// Writes of different datacenters that are this far apart have stamps in the same order: the difference between a
-/// stamp and the wall clock is never larger than what is needed to order the stamps of one millisecond.
+/// Writes of different datacenters that are this far apart have stamps in their real-time order. A stamp deviates from
+/// the wall clock only as far as is needed to order the stamps within one millisecond.
 const CLOCK_MARGIN: Duration = Duration::from_millis(5);
 
 /// The records of all clients.
@@ -66,7 +66,7 @@ impl Journal {
         self.unreachable.load(Ordering::Relaxed)
     }
 
-    /// The latency that `share` of a datacenter's requests did not exceed, of those sent between two moments.
+    /// A latency percentile of the requests sent to a datacenter between `from` and `to`; `share` is 0.99 for p99.
     pub fn latency(&self, datacenter: &str, from: Instant, to: Instant, share: f64) -> Duration {
         let latencies = self.latencies.lock().expect("no holder panics");
         let all = latencies.get(datacenter).into_iter().flatten();
@@ -77,8 +77,8 @@ impl Journal {
         within[(within.len() as f64 * share) as usize]
     }
 
-    /// Checks that the value of a key, once all datacenters agree, is the last mutation as far as real time determines
-    /// the order.
+    /// Checks that the final value of a key is that of its last mutation. If the last mutations overlap in time, any of
+    /// them may win.
     ///
     /// # Errors
     /// Another mutation began after this one had ended.
@@ -282,7 +282,7 @@ impl TrafficClient {
             self.journal.unreachable.fetch_add(1, Ordering::Relaxed);
             return Ok(());
         }
-        let found = found_in(&key, &Ok(response))?.context("a response that is served says something")?;
+        let found = found_in(&key, &Ok(response))?.context("the response is inconclusive")?;
         ledger.judge(&key, found, reader).map_err(anyhow::Error::msg)
     }
 
@@ -291,8 +291,8 @@ impl TrafficClient {
         self.served(Method::GET, &path, Bytes::new()).await?.ok().map(drop)
     }
 
-    /// Sends a request that must be served. Only a GET may get a 503 that names the reason and a Retry-After: its entry
-    /// may have arrived over a link that was cut before its bytes arrived.
+    /// Sends a request that must be served. Only a GET may get a 503, and only with Retry-After: a link may have been
+    /// cut after the object's log entry arrived, but before its bytes did.
     async fn served(&self, method: Method, path: &str, body: Bytes) -> Result<HttpResponse> {
         let sent = Instant::now();
         let (what, is_get) = (format!("{method} {path}"), method == Method::GET);

@@ -72,7 +72,7 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     assert_eq!(
         get(bob, "/photos/absent").await?.status,
         StatusCode::FORBIDDEN,
-        "the response does not show whether it exists"
+        "the response must not reveal whether the key exists"
     );
     assert_eq!(get(ann, "/photos/absent").await?.status, StatusCode::NOT_FOUND);
     assert_eq!(world.nobody(Method::GET, "/photos/open", &[]).await?.body, "y");
@@ -84,7 +84,7 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     bob.put("photos", "of-bob", "z").await?;
     let acl = get(bob, "/photos/of-bob?acl").await?.ok()?;
     assert_eq!((acl.elements("ID"), acl.elements("Permission")), (vec!["bob".into(); 2], vec!["FULL_CONTROL".into()]));
-    assert_eq!(get(ann, "/photos/of-bob").await?.status, StatusCode::FORBIDDEN, "its writer owns it");
+    assert_eq!(get(ann, "/photos/of-bob").await?.status, StatusCode::FORBIDDEN, "the writer must own it");
     put(bob, "/photos/of-bob?acl", &[("x-amz-grant-read", "emailAddress=\"ann@example.com\"")], "").await?.ok()?;
     get(ann, "/photos/of-bob").await?.ok()?;
     let unknown = put(ann, "/photos?acl", &[("x-amz-grant-read", "id=nobody")], "").await?;
@@ -95,7 +95,11 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
         "<PublicAccessBlockConfiguration><IgnorePublicAcls>true</IgnorePublicAcls></PublicAccessBlockConfiguration>";
     put(ann, "/photos?publicAccessBlock", &[], block).await?.ok()?;
     assert_eq!(world.nobody(Method::GET, "/photos/open", &[]).await?.status, StatusCode::FORBIDDEN);
-    let statement = |effect: &str, action: &str, resource: &str, condition: Value| json!({ "Effect": effect, "Principal": "*", "Action": action, "Resource": resource, "Condition": condition });
+    let statement = |effect: &str, action: &str, resource: &str, condition: Value| {
+        json!({
+            "Effect": effect, "Principal": "*", "Action": action, "Resource": resource, "Condition": condition
+        })
+    };
     let policy = json!({ "Version": "2012-10-17", "Statement": [
         statement("Allow", "s3:GetObject", "arn:aws:s3:::photos/*", json!({})),
         statement("Allow", "s3:ListBucket", "arn:aws:s3:::photos", json!({ "StringLike": { "s3:prefix": "pub*" } })),
@@ -109,15 +113,15 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     assert_eq!(get(ann, "/photos?policy").await?.text(), policy);
     assert_eq!(get(ann, "/photos?policyStatus").await?.elements("IsPublic"), ["true"]);
     assert_eq!(world.nobody(Method::GET, "/photos/open", &[]).await?.body, "y");
-    assert_eq!(get(ann, "/photos/private").await?.status, StatusCode::FORBIDDEN, "a deny binds the owner");
+    assert_eq!(get(ann, "/photos/private").await?.status, StatusCode::FORBIDDEN, "a deny must bind the owner");
     get(bob, "/photos?prefix=pub").await?.ok()?;
     assert_eq!(get(bob, "/photos?prefix=x").await?.status, StatusCode::FORBIDDEN);
     ann.call(Method::DELETE, "/photos?policy", &[], Bytes::new()).await?.ok()?;
     get(ann, "/photos/private").await?.ok()?;
 
     // Cross-origin requests.
-    let cors = "<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod><AllowedOrigin>*.example.com</AllowedOrigin>\
-                </CORSRule></CORSConfiguration>";
+    let cors = "<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod>\
+                <AllowedOrigin>*.example.com</AllowedOrigin></CORSRule></CORSConfiguration>";
     put(ann, "/photos?cors", &[], cors).await?.ok()?;
     let asks = |origin| [("origin", origin), ("access-control-request-method", "GET")];
     let granted = world.nobody(Method::OPTIONS, "/photos/open", &asks("a.example.com")).await?;
@@ -166,8 +170,8 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     Ok(())
 }
 
-/// The files and directories below this one to which other users have access, except the log, which the harness
-/// creates.
+/// The files and directories under `directory` that other users can access. The log is ignored, because the harness
+/// creates it.
 fn open_to_others(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory)? {
@@ -193,7 +197,7 @@ async fn files_on_disk_are_accessible_only_to_their_owner() -> Result<()> {
     cluster.stop("dc-a")?;
     let data = cluster.node_directory("dc-a").join("data");
     let loosened = std::process::Command::new("chmod").args(["-R", "a+rX"]).arg(&data).status()?;
-    anyhow::ensure!(loosened.success() && !open_to_others(&data)?.is_empty(), "it is as an older version left it");
+    anyhow::ensure!(loosened.success() && !open_to_others(&data)?.is_empty(), "chmod did not open the files to others");
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     assert_eq!(open_to_others(cluster.directory())?, [] as [PathBuf; 0]);

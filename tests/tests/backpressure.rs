@@ -1,5 +1,6 @@
-//! Writers at full speed: mirrors stay at most a few seconds behind. A source slows its own writers by a named
-//! mechanism while a reachable destination can't keep up, but never because of one that can't be reached.
+//! Writers at full speed: mirrors stay at most a few seconds behind. A source slows its own writers
+//! (`replication_backpressure` in the status) while a reachable destination can't keep up. An unreachable destination
+//! never slows them.
 //!
 //! Runs alone, with real processes. `MERIDIAN_LOAD_SECONDS` sets how long each load lasts (3 by default, 60 for the
 //! long form), and `MERIDIAN_IDLE_SECONDS` the pause before a burst (8 by default; with 60 the strict time limit
@@ -36,7 +37,7 @@ fn load_time() -> Duration {
     Duration::from_secs(seconds.unwrap_or(3))
 }
 
-/// Clients that write without a pause, or with one after each response.
+/// Clients that write in a loop, with an optional pause after each response.
 struct Writers {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
@@ -70,7 +71,7 @@ impl Writers {
     }
 }
 
-/// The metric of one datacenter for another one, in seconds.
+/// The backpressure metric that `datacenter` reports for `destination`, in seconds.
 async fn backpressure(cluster: &Cluster, datacenter: &str, destination: &str) -> Result<f64> {
     let (_, text) = plain_get(&cluster.rest(datacenter), "/metrics").await?;
     let line = text.lines().find(|line| line.starts_with(METRIC) && line.contains(&format!("\"{destination}\"")));
@@ -192,8 +193,8 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
         })
     };
     wait_until("status naming the backpressure", NOTICE_DEADLINE, is_shown).await?;
-    // The link needs some time for what was written until then, while the clients continue. The lag is also small while
-    // it is still increasing.
+    // The link needs some time to clear the backlog, while the clients continue. One low reading proves nothing,
+    // because the lag may still be rising. So the lag must stay within `LAG_MAX` for longer than `LAG_MAX`.
     let (began, mut near_since) = (Instant::now(), None);
     let is_near = async || {
         let screen = ReplicationScreen::of(cluster, "dc-b").await;
@@ -204,7 +205,7 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
         }
         near_since.get_or_insert_with(Instant::now).elapsed() > LAG_MAX
     };
-    wait_until("dc-b being near again under load", Duration::from_secs(60), is_near).await?;
+    wait_until("dc-b catching up under load", Duration::from_secs(60), is_near).await?;
     let caught_up = began.elapsed();
     let (began, mut most) = (Instant::now(), Duration::ZERO);
     while began.elapsed() < load_time() {
@@ -218,7 +219,7 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
 
     sever(linked.between("dc-a", "dc-b"));
     let is_free = async || backpressure(cluster, "dc-a", "dc-b").await.is_ok_and(|seconds| seconds == 0.0);
-    wait_until("writes in dc-a being free again", NOTICE_DEADLINE, is_free).await?;
+    wait_until("the end of backpressure in dc-a", NOTICE_DEADLINE, is_free).await?;
     let narrow_rate = BYTES_PER_SECOND as f64 / f64::from(64 << 10);
     let mut cut_rate = 0.0;
     let is_fast = async || {
@@ -227,16 +228,16 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
         cut_rate = (writers.written.load(Ordering::Relaxed) - before) as f64 / cut.elapsed().as_secs_f64();
         cut_rate > 1.5 * narrow_rate
     };
-    let waited = wait_until("a second of free writes in the cut", NOTICE_DEADLINE, is_fast).await;
+    let waited = wait_until("one second at full speed during the cut", NOTICE_DEADLINE, is_fast).await;
     waited.with_context(|| format!("a cut link slows writes: {cut_rate} a second"))?;
     println!(
-        "near again after {caught_up:?}, then at most {most:?} behind on the narrow link; {cut_rate:.0} writes a second \
+        "caught up after {caught_up:?}, then at most {most:?} behind on the slow link; {cut_rate:.0} writes a second \
          in the cut"
     );
     writers.finish().await?;
     linked.heal();
     linked.asks("dc-b", "dc-a").for_each(|link| link.set_rate(Direction::Backward, None));
-    wait_until("everything being everywhere", Duration::from_secs(60), async || {
+    wait_until("full replication", Duration::from_secs(60), async || {
         wait_everywhere(cluster, NOTICE_DEADLINE).await.is_ok()
     })
     .await

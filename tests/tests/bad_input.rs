@@ -74,7 +74,8 @@ impl Signer {
         i64::try_from(now.as_millis()).expect("it is not that late")
     }
 
-    /// A head without its last line, for this body, signed for a time relative to now.
+    /// Returns a request head for `body`, signed for the time `from_now_ms` from now. The caller can append headers,
+    /// and must append the empty line.
     fn head(&self, method: &str, path: &str, headers: &[(&str, &str)], from_now_ms: i64, body: &str) -> Result<String> {
         let mut request = http::Request::builder().method(method).uri(format!("{}{path}", self.endpoint));
         for (name, value) in headers {
@@ -152,7 +153,7 @@ async fn invalid_requests_get_the_errors_of_s3() -> Result<()> {
         assert!(seen.0 == status && (code.is_empty() || seen.1 == code), "{method} {path:.60}: {seen:?}, not {code}");
     }
     for path in ["/bad/%ff", "/bad/%zz", "/bad/%"] {
-        // Signers can't sign this; the request is refused without checking its signature.
+        // Such a path can't be signed; the request is refused without checking its signature.
         assert_eq!(Signer::of(&cluster).get(path).await?, expected(400, "InvalidURI"), "{path}");
     }
     let mut etags = Vec::new();
@@ -184,7 +185,7 @@ async fn bodies_that_do_not_match_their_headers_are_not_stored() -> Result<()> {
     assert_eq!(status_and_code_of_text(&reply), expected(400, "XAmzContentSHA256Mismatch"));
     let reply = ask(&signer.endpoint, signer.head("PUT", "/bad/a", &[], 0, "")? + "\r\n").await?;
     assert_eq!(status_and_code_of_text(&reply), expected(411, "MissingContentLength"));
-    // Larger than the limit of documents: refused before any byte of the body is received.
+    // Larger than the size limit for XML and JSON documents: refused before any byte of the body is received.
     let reply = ask(&signer.endpoint, put("/bad?policy", "Content-Length: 9000000\r\n\r\n")?).await?;
     assert_eq!(status_and_code_of_text(&reply), expected(400, "MaxMessageLengthExceeded"));
     let mut short = TcpStream::connect(signer.host()).await?;
@@ -195,7 +196,7 @@ async fn bodies_that_do_not_match_their_headers_are_not_stored() -> Result<()> {
     assert!(reply.is_empty() || status_and_code_of_text(&reply) == expected(400, "IncompleteBody"), "{reply}");
     assert_eq!(s3.get("bad", "a").await?, None);
     let reply = ask(&signer.endpoint, put("/bad/a", "Content-Length: 5\r\n\r\nhello")?).await?;
-    assert_eq!(status_and_code_of_text(&reply).0, 200, "the same with a right body: {reply}");
+    assert_eq!(status_and_code_of_text(&reply).0, 200, "the request failed with a correct body: {reply}");
     Ok(())
 }
 
@@ -269,13 +270,14 @@ async fn unsigned_and_tampered_requests_are_rejected_without_information() -> Re
     let signature = good.rsplit_once('=').context("a signature")?.1;
     let log = cluster.log("dc-a");
     for secret in [secret_key, signature] {
-        assert!(!log.contains(secret), "a secret or a signature stands in the log");
+        assert!(!log.contains(secret), "the log contains a secret or a signature");
     }
     Ok(())
 }
 
-/// A captured request must not gain headers. Each attack adds one and names it in `SignedHeaders` in a form that the
-/// canonical request would not contain, so that the old signature would still match.
+/// An attacker must not be able to add headers to a captured request. Each attack adds a header, and lists it in
+/// `SignedHeaders` in a malformed way. If the server left it out of the canonical request, the old signature would
+/// still match.
 #[tokio::test(flavor = "multi_thread")]
 async fn signed_requests_accept_no_additional_headers() -> Result<()> {
     let (cluster, s3) = start().await?;
@@ -292,7 +294,7 @@ async fn signed_requests_accept_no_additional_headers() -> Result<()> {
         ("Host", b"".as_slice()),
     ] {
         let head = captured.replacen("SignedHeaders=", &format!("SignedHeaders={names};"), 1);
-        assert!(head != captured, "the head has an authorization");
+        assert!(head != captured, "the head has no SignedHeaders");
         let request = [head.as_bytes(), headers, b"Content-Length: 0\r\n\r\n"].concat();
         let (status, code) = status_and_code_of_text(&ask(&signer.endpoint, request).await?);
         assert!(status == 403, "{names}: {status} {code}");
@@ -302,7 +304,7 @@ async fn signed_requests_accept_no_additional_headers() -> Result<()> {
     assert_eq!(
         status_and_code_of_text(&ask(&signer.endpoint, capitals).await?).0,
         200,
-        "names on the wire have no case"
+        "header names must be case-insensitive"
     );
     Ok(())
 }
@@ -408,7 +410,7 @@ async fn s3_keys_give_no_access_to_the_ports_between_nodes() -> Result<()> {
             socket.set_read_timeout(Some(DEADLINE))?;
             let mut stream = rustls::Stream::new(&mut connection, &mut socket);
             let spoken = stream.write_all(request.as_bytes()).and_then(|()| stream.read(&mut [0; 1]));
-            Ok(spoken.err().context("there was a response")?.to_string())
+            Ok(spoken.err().context("the port responded without a client certificate")?.to_string())
         });
         let refused = refused.await??;
         assert!(refused.contains("CertificateRequired"), "{port}: {refused}");

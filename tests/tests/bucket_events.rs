@@ -77,7 +77,7 @@ impl Receiver {
         self.status.store(status.as_u16(), Ordering::Relaxed);
     }
 
-    /// The events of a key, each once: name, datacenter.
+    /// The events of a key without duplicates, as (event name, datacenter).
     async fn of_key(&self, key: &str) -> Vec<(String, String)> {
         let (mut seen, mut found) = (Vec::new(), Vec::new());
         for record in self.records.lock().await.iter().filter(|record| record["s3"]["object"]["key"] == key) {
@@ -98,7 +98,7 @@ impl Receiver {
             let object = &record["s3"]["object"];
             let sequencer = object["sequencer"].as_str().context("a sequencer")?.to_owned();
             if seen.insert(sequencer.clone()) {
-                ensure!(sequencer > last, "{key}: {sequencer} arrived behind {last}");
+                ensure!(sequencer > last, "{key}: {sequencer} arrived after {last}");
                 last = sequencer;
                 sizes.push(object["size"].as_u64().context("a size")?);
             }
@@ -116,7 +116,7 @@ impl Receiver {
     }
 }
 
-/// Names a receiver in the configuration of every node.
+/// Adds a webhook to the configuration of every node.
 fn add_webhook(cluster: &Cluster, name: &str, url: &str) -> Result<()> {
     for node in cluster.nodes() {
         let directory = cluster.node_directory(&node);

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// A cluster of one node, with additional lines at the start of its configuration: keys of tables, and whole tables.
+/// Starts a cluster of one node. `limits` is TOML for its `[limits]` table, and `tables` is TOML for other tables.
 async fn cluster(limits: &str, tables: &str) -> Result<Cluster> {
     let options = ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
@@ -59,7 +59,7 @@ async fn line_at(cluster: &Cluster, datacenter: &str, id: &str) -> Result<Value>
     found.context("it was found")
 }
 
-/// Load balancers check every few seconds: until then a stopping node must serve their requests.
+/// Load balancers check readiness only every few seconds. A stopping node must serve requests until they notice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_reports_not_ready_and_still_serves() -> Result<()> {
     let mut cluster = Cluster::create(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) })?;
@@ -116,7 +116,8 @@ async fn requests_are_in_the_access_log_by_id_and_without_secrets() -> Result<()
 
     // A presigned URL, whose signature and credential are in the query; with a wrong signature, no access key is
     // logged.
-    let presigned = "/logged/a%20b?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=LEAKED%2F20260101%2Fdc-a%2Fs3%2Faws4_request\
+    let presigned = "/logged/a%20b?X-Amz-Algorithm=AWS4-HMAC-SHA256\
+        &X-Amz-Credential=LEAKED%2F20260101%2Fdc-a%2Fs3%2Faws4_request\
         &X-Amz-Date=20260101T000000Z&X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Security-Token=LEAKED\
         &X-Amz-Signature=";
     let signature = "deadbeef".repeat(8);
@@ -132,7 +133,7 @@ async fn requests_are_in_the_access_log_by_id_and_without_secrets() -> Result<()
     let text = std::fs::read_to_string(cluster.node_directory("dc-a").join("access.log"))?;
     assert!(text.contains("X-Amz-Signature=REDACTED") && text.contains("X-Amz-Expires=60"), "{text}");
     for secret in [secret_key, "LEAKED", "deadbeef", "AWS4-HMAC-SHA256 Credential"] {
-        assert!(!text.contains(secret), "{secret} stands in the log");
+        assert!(!text.contains(secret), "the log contains {secret}");
     }
     let (_, metrics) = cluster.get("dc-a", "/metrics").await?;
     assert!(metrics.contains("meridian_access_log_lines_total{outcome=\"dropped\"} 0"), "{metrics}");
@@ -146,7 +147,7 @@ async fn requests_are_in_the_access_log_by_id_and_without_secrets() -> Result<()
     let after = s3.call(Method::GET, "/logged/a%20b", &[], Bytes::new()).await?.ok()?;
     let id = after.header("x-amz-request-id").context("an id")?;
     line_of(&cluster, id).await?;
-    assert!(!std::fs::read_to_string(&old)?.contains(id), "the old file is left alone");
+    assert!(!std::fs::read_to_string(&old)?.contains(id), "the rotated file was still written to");
     Ok(())
 }
 
@@ -232,9 +233,9 @@ async fn send_head_with(
     Ok(stream)
 }
 
-/// Starts a PUT whose body is never complete, so that it occupies a place until it is ended. The server has requested
-/// the body when this returns, so the place is occupied. An earlier request may occupy its place for a moment after its
-/// response: then this retries.
+/// Starts a PUT whose body is never complete, so that it occupies one of the access key's request slots. Returns after
+/// `100 Continue`, which proves that the slot is taken. Retries after a 503, because an earlier request may hold its
+/// slot for a moment after its response.
 async fn hold(cluster: &Cluster, path: &str) -> Result<TcpStream> {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -247,7 +248,7 @@ async fn hold(cluster: &Cluster, path: &str) -> Result<TcpStream> {
             return Ok(stream);
         }
         let response = String::from_utf8_lossy(&interim).into_owned();
-        ensure!(response.starts_with("HTTP/1.1 503") && Instant::now() < deadline, "{path} is not held: {response}");
+        ensure!(response.starts_with("HTTP/1.1 503") && Instant::now() < deadline, "{path} got no slot: {response}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -261,8 +262,8 @@ async fn responded(mut stream: TcpStream) -> Result<String> {
         }
         Ok(())
     };
-    // A document that stalls is ended after 20 s.
-    tokio::time::timeout(Duration::from_secs(15), read).await.context("it waits for the body")??;
+    // Shorter than the 20 s after which the server aborts a stalled body.
+    tokio::time::timeout(Duration::from_secs(15), read).await.context("the server waited for the body")??;
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
@@ -328,8 +329,8 @@ fn presigned(cluster: &Cluster, path: &str) -> Result<String> {
     let endpoint = cluster.s3("dc-a").endpoint().to_owned();
     let host = endpoint.trim_start_matches("http://");
     let query = format!(
-        "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={access_key}%2F{day}%2Fdc-a%2Fs3%2Faws4_request&X-Amz-Date={date}\
-         &X-Amz-Expires=60&X-Amz-SignedHeaders=host"
+        "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={access_key}%2F{day}%2Fdc-a%2Fs3%2Faws4_request\
+         &X-Amz-Date={date}&X-Amz-Expires=60&X-Amz-SignedHeaders=host"
     );
     let canonical = format!("GET\n{path}\n{query}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD");
     let hash = PayloadHash::of(canonical.as_bytes());
@@ -408,21 +409,21 @@ async fn requests_over_the_limit_of_an_access_key_do_not_affect_other_keys() -> 
     // key.
     assert_eq!(cluster.anonymous(&format!("{}/busy/open", s3.endpoint())).await?.0, 200);
     assert_eq!(rest.get("/healthz").await?.status, StatusCode::OK);
-    // A place is free again when its request ends.
+    // A slot is free again when its request ends.
     first.write_all(b"llo").await?;
     let mut response = [0; 12];
     first.read_exact(&mut response).await?;
     ensure!(response == *b"HTTP/1.1 200", "{}", String::from_utf8_lossy(&response));
-    // The previous request may occupy its place for a moment after its response.
+    // The previous request may hold its slot for a moment after its response.
     let shows =
         async |key: &str, body: &[u8]| s3.get("busy", key).await.is_ok_and(|found| found.as_deref() == Some(body));
     let url = presigned(&cluster, "/busy/open")?;
     let is_read = async || cluster.anonymous(&url).await.is_ok_and(|response| response == (200, "for all".to_owned()));
     let is_posted = async || posted(&cluster, "busy", "form").await.is_ok_and(|response| response.0 == 204);
-    wait_until("a read in the free place", DEADLINE, async || shows("1", b"hello").await).await?;
+    wait_until("a read in the free slot", DEADLINE, async || shows("1", b"hello").await).await?;
     wait_until("a read by URL", DEADLINE, is_read).await?;
     wait_until("a form", DEADLINE, is_posted).await?;
-    wait_until("what the form brought", DEADLINE, async || shows("form", b"of a form").await).await?;
+    wait_until("a read of the form's file", DEADLINE, async || shows("form", b"of a form").await).await?;
     drop(second);
     Ok(())
 }
@@ -447,15 +448,15 @@ async fn slow_senders_are_disconnected_at_both_ports() -> Result<()> {
         let mut response = Vec::new();
         tokio::time::timeout(Duration::from_secs(60), stream.read_to_end(&mut response))
             .await
-            .context("it is closed")??;
+            .context("the connection was not closed")??;
         let response = String::from_utf8_lossy(&response).into_owned();
         assert!(response.starts_with(&format!("HTTP/1.1 {wanted}")), "{response}");
     }
-    assert!(started.elapsed() >= Duration::from_secs(15), "who is slow is waited for a while");
+    assert!(started.elapsed() >= Duration::from_secs(15), "slow senders were disconnected too early");
     Ok(())
 }
 
-/// Sends requests that never end over HTTP/2, `STREAMS` on each connection: their heads and one byte of each body.
+/// Opens `STREAMS` HTTP/2 requests on each connection. Each sends its head and one byte of its body, then stalls.
 async fn flood(address: &str, connections: usize, head: http::request::Builder) -> Result<tokio::task::JoinSet<()>> {
     const STREAMS: usize = 128;
     let mut running = tokio::task::JoinSet::new();
@@ -477,7 +478,7 @@ async fn flood(address: &str, connections: usize, head: http::request::Builder) 
     Ok(running)
 }
 
-/// The sum of a counter's lines.
+/// The sum of all series of a counter.
 async fn counted(cluster: &Cluster, name: &str) -> Result<u64> {
     let (_, metrics) = cluster.get("dc-a", "/metrics").await?;
     let lines = metrics.lines().filter(|line| line.starts_with(name));
@@ -544,11 +545,11 @@ async fn unauthenticated_clients_do_not_block_administrators_or_signed_clients()
         }
         let mut response = Vec::new();
         let closed = tokio::time::timeout(DEADLINE, open[0].read_to_end(&mut response)).await;
-        ensure!(closed.is_ok() && response.is_empty(), "the oldest one makes room at {port}: {response:?}");
+        ensure!(closed.is_ok() && response.is_empty(), "the oldest connection at {port} was not closed: {response:?}");
         all_are_served(&cluster, port).await?;
         let newest =
             tokio::time::timeout(Duration::from_millis(20), open[2 * CONNECTIONS_MAX - 12].read(&mut [0; 1])).await;
-        ensure!(newest.is_err(), "newer ones stay at {port}");
+        ensure!(newest.is_err(), "a recent connection at {port} was closed");
     }
     Ok(())
 }

@@ -102,7 +102,7 @@ fn shown_to(address: &str, name: &str, ca_pem: &str) -> Result<Vec<u8>> {
     Ok(stream.conn.peer_certificates().and_then(|chain| chain.first()).context("a certificate")?.to_vec())
 }
 
-/// A new CA and a certificate of it for localhost: the PEM of the CA, of the certificate, and of its key.
+/// Creates a CA and a certificate for localhost. Returns the CA certificate, the certificate and its key, in PEM.
 fn another_identity() -> Result<(String, String, String)> {
     identity_for(&["localhost", "127.0.0.1"])
 }
@@ -192,7 +192,7 @@ async fn new_certificates_are_loaded_without_a_restart_unless_invalid() -> Resul
     let [old_certificate, old_key] = old_files;
     let (old_certificate, old_key) = (old_certificate?, old_key?);
 
-    // A key of another certificate changes nothing, and is reported.
+    // A key that does not match the certificate is reported and not loaded.
     let (_, _, other_key) = another_identity()?;
     write_identity(&directory, &old_certificate, &other_key)?;
     let failed = "meridian_tls_reloads_total{outcome=\"failed\"}";
@@ -204,15 +204,15 @@ async fn new_certificates_are_loaded_without_a_restart_unless_invalid() -> Resul
     write_identity(&directory, &old_certificate, &old_key)?;
     wait_until("the good key being seen", DEADLINE, async || metric(&cluster, taken).await > before).await?;
 
-    // The connections of `s3` stay open: it trusts only the old CA.
+    // `s3` trusts only the old CA, so it works after the change only if its connection stays open.
     assert!(s3.get("safe", "a").await?.is_some());
     let (new_ca, new_certificate, new_key) = another_identity()?;
     write_identity(&directory, &new_certificate, &new_key)?;
     cluster.hang_up("dc-a")?;
     wait_until("the new certificate", DEADLINE, async || shown_certificate(&at, &new_ca).is_ok()).await?;
-    assert!(shown_certificate(&at, &cluster_ca).is_err(), "the old one is gone");
-    assert!(s3.get("safe", "a").await?.is_some(), "a connection from before goes on");
-    assert!(cluster.s3("dc-a").get("safe", "a").await.is_err(), "and a new one of that client is not made");
+    assert!(shown_certificate(&at, &cluster_ca).is_err(), "the old certificate is still served");
+    assert!(s3.get("safe", "a").await?.is_some(), "an existing connection must keep working");
+    assert!(cluster.s3("dc-a").get("safe", "a").await.is_err(), "a new connection must fail with the old CA");
     Ok(())
 }
 
@@ -235,10 +235,10 @@ async fn the_requested_server_name_selects_the_certificate() -> Result<()> {
         let named = shown_to(at, "s3.example.test", &ca)?;
         assert_eq!(shown_to(at, "photos.s3.example.test", &ca)?, named);
         assert_ne!(shown_certificate(at, &cluster_ca)?, named);
-        assert_ne!(shown_to(at, "127.0.0.1", &cluster_ca)?, named, "an address asks for no name");
-        assert!(shown_to(at, "other.test", &ca).is_err(), "a name that none is for gets the first");
+        assert_ne!(shown_to(at, "127.0.0.1", &cluster_ca)?, named, "an IP address sends no server name");
+        assert!(shown_to(at, "other.test", &ca).is_err(), "an unknown name must get the first certificate");
     }
-    // Renewed like the first one.
+    // The additional certificate is reloaded like the first one.
     let (ca, certificate, key) = identity_for(&["s3.example.test"])?;
     write_identity(&home.join("more"), &certificate, &key)?;
     let at = address(cluster.s3("dc-a").endpoint()).to_owned();

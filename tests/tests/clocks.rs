@@ -50,10 +50,10 @@ async fn a_clock_step_without_confirmation_by_peers_is_reported_until_corrected(
     let Some(clock) = stepped_clock() else { return Ok(()) };
     let (cluster, s3) = start(&clock, 2).await?;
     clock.set_ahead_ms(STEP_MS)?;
-    ensure!(s3.put(BUCKET, "unconfirmed", "x").await.is_err(), "a stamp of a clock that only this node has");
+    ensure!(s3.put(BUCKET, "unconfirmed", "x").await.is_err(), "a write was accepted after the clock step");
     let (serves, reason) = readiness(&cluster, "dc-a")?;
     ensure!(!serves && reason.contains("clock"), "{reason}");
-    ensure!(s3.get(BUCKET, "before").await?.is_some(), "reads go on");
+    ensure!(s3.get(BUCKET, "before").await?.is_some(), "reads must continue");
     clock.set_ahead_ms(0)?;
     wait_until("writes with the right clock", DEADLINE, async || s3.put(BUCKET, "right", "x").await.is_ok()).await?;
     ensure!(readiness(&cluster, "dc-a")?.0);

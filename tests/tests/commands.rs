@@ -21,7 +21,7 @@ fn configuration_errors_are_one_line_with_the_field_and_exit_status_2() -> Resul
     let (dir, base) = (cluster.to_str().unwrap(), ports.base().to_string());
     let init = ["init", "--dir", dir, "--datacenters", "2", "--port-base", &base];
     assert_eq!(run(&init)?.0, Some(0));
-    assert_eq!(run(&init)?.0, Some(2), "a cluster is never overwritten");
+    assert_eq!(run(&init)?.0, Some(2), "init must not overwrite a cluster");
     let node = cluster.join("dc-a/dc-a-1/node.toml");
     let good = std::fs::read_to_string(&node)?;
     let refusals = [
@@ -79,7 +79,7 @@ async fn wait_reports_the_lagging_link_and_the_unreachable_member() -> Result<()
     assert_ne!(origin.status.code(), Some(0));
     assert!(
         started.elapsed() < Duration::from_secs(90),
-        "an unreachable member fails the call long before its time-out"
+        "the command must fail long before its timeout if a member is unreachable"
     );
     assert!(String::from_utf8_lossy(&origin.stderr).contains("--from"), "{origin:?}");
     let wait = ["replication", "wait", "--in", "dc-b", "--from", "dc-a", "--timeout", "1s"];

@@ -2,8 +2,8 @@
 //! the status shows the problem, and after the heal all datacenters have the same content, which is that of the last
 //! writes.
 //!
-//! Real processes; traffic between datacenters passes through proxies (`LinkedCluster`). Faults 5 to 10, 17, 21, 23 to
-//! 26 of the promises. Each test waits for the effects of its actions, with a timeout.
+//! Real processes; traffic between datacenters passes through proxies (`LinkedCluster`). Covers faults 5 to 10, 17, 21
+//! and 23 to 26 of the promises. Each test waits for the effects of its actions, with a timeout.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -96,7 +96,7 @@ async fn a_partition_of_two_datacenters_is_reported_by_the_third_and_recovers() 
     replicate(cluster, "dc-b", &["dc-b"], &["dc-a", "dc-c"]).await?;
     linked.heal();
 
-    // Only one of the two can send requests to the other, which still fetches its writes.
+    // dc-a can't send requests to dc-b, but dc-b can still pull the writes of dc-a.
     sever(linked.asks("dc-a", "dc-b"));
     let is_shown =
         |screen: &ReplicationScreen| Ok(is_relayed(screen, "dc-b", "dc-a")? && is_ok(screen, "dc-a", "dc-b")?);

@@ -27,8 +27,7 @@ const REQUESTS_AT_ONCE: usize = 16;
 const SETTLED: Duration = Duration::from_secs(300);
 /// A client's pause between two writes. The test checks replication and not speed.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The ports of the new datacenter come after those of the first datacenter's only node, in the range that the test has
-/// reserved.
+/// The offset of the new datacenter's ports from those of dc-a. They lie in an unused part of the test's port range.
 const PORTS_BEHIND: u16 = 50;
 
 fn json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
@@ -50,8 +49,8 @@ fn body(key: &str, round: usize) -> Bytes {
     format!("{key} in round {round} ").repeat(200).into()
 }
 
-/// Until all datacenters understand the rows of datacenters, and have exchanged their cluster maps, no datacenter can
-/// be added.
+/// Waits until a datacenter can be added: all datacenters must have the required feature level, and must have exchanged
+/// their cluster maps.
 async fn wait_for_level(cluster: &Cluster) -> Result<()> {
     let is_in_force = async || {
         let status = json_at(cluster, "dc-a", &["status"]).await;
@@ -127,7 +126,7 @@ impl Clients {
         wait_until("further writes", SETTLED, async || self.writes.load(Ordering::Relaxed) >= target).await
     }
 
-    /// Returns the content of each key; deleted keys are missing.
+    /// Returns the round in which each key was last written. Deleted keys are left out.
     async fn end(mut self) -> Result<BTreeMap<String, usize>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut written = BTreeMap::new();
@@ -212,13 +211,13 @@ async fn a_datacenter_joins_under_load_and_has_everything() -> Result<()> {
     let ports = port_base(&cluster)?;
     let would = json(&cluster, &["dc", "add", NEW, "--port-base", &ports, "--dry-run"])?;
     ensure!(would["id"].is_null() && would["nodes"][0] == "dc-d-1", "{would}");
-    ensure!(state_at(&cluster, "dc-a", NEW).await.is_none(), "a dry run has added it");
+    ensure!(state_at(&cluster, "dc-a", NEW).await.is_none(), "the dry run added the datacenter");
     let added = json(&cluster, &["dc", "add", NEW, "--port-base", &ports])?;
     ensure!(added["id"] == 4, "{added}");
     for datacenter in ALL {
         ensure!(
             state_at(&cluster, datacenter, NEW).await.as_deref() == Some("joining"),
-            "{datacenter} does not know it"
+            "{datacenter} does not list the new datacenter as joining"
         );
     }
     clients.write_more(100).await?;
@@ -246,7 +245,7 @@ async fn a_datacenter_joins_under_load_and_has_everything() -> Result<()> {
     d.call(Method::POST, &listing, &[], complete).await?.ok().context("complete an upload of dc-a from dc-d")?;
     cluster.wait_replicated("dc-a,dc-b,dc-c,dc-d", &[])?;
     let count = compare(&a, &d).await?;
-    ensure!(count > objects() - DELETED, "{count} objects are equal");
+    ensure!(count > objects() - DELETED, "only {count} objects were compared");
     for (key, round) in &written {
         ensure!(
             d.get(BUCKET, key).await? == Some(body(key, *round)),
@@ -261,13 +260,13 @@ async fn a_datacenter_joins_under_load_and_has_everything() -> Result<()> {
     ensure!(verified.status.success(), "rows differ: {}", String::from_utf8_lossy(&verified.stdout));
     S3::new(d.endpoint(), NEW, "ANNKEY", "annsecret").create_bucket("of-ann").await?;
 
-    // Replica codes may name one more datacenter now, and its restart changes nothing.
+    // Replica codes may now count the new datacenter. It stays a member after a restart.
     let set = cluster.cli(&["bucket", "set", BUCKET, "--replication", "300"])?;
     ensure!(set.status.success(), "{}", String::from_utf8_lossy(&set.stderr));
     cluster.stop(NEW)?;
     cluster.spawn(NEW)?;
     cluster.wait_ready().await?;
-    ensure!(state_at(&cluster, NEW, NEW).await.as_deref() == Some("member"), "its restart has made it join again");
+    ensure!(state_at(&cluster, NEW, NEW).await.as_deref() == Some("member"), "dc-d is not a member after a restart");
     cluster.s3("dc-b").put(BUCKET, "four copies", "x").await?;
     cluster.wait_replicated("dc-a,dc-b,dc-c,dc-d", &[])
 }
@@ -283,7 +282,7 @@ async fn a_datacenter_is_added_only_when_every_other_one_knows_it() -> Result<()
     let refused = cluster.cli(&words)?;
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(!refused.status.success() && said.contains("dc-b does not respond"), "{said}");
-    ensure!(!cluster.directory().join("dc-c").exists(), "its directory is there");
+    ensure!(!cluster.directory().join("dc-c").exists(), "the refused command created the directory of dc-c");
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
     // Repeating the command continues the operation.

@@ -134,7 +134,7 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
     let directory = reports.to_str().context("a path in UTF-8")?;
     let planned = ended(drill(cluster, &["--dry-run", "--dir", directory])?).await?;
     ensure!(planned["result"].is_null() && planned["forecast"]["homes"][0] == HOMELY, "{planned}");
-    ensure!(!reports.exists(), "a dry run writes nothing");
+    ensure!(!reports.exists(), "the dry run wrote a report");
 
     for link in linked.around("dc-a") {
         for direction in Direction::BOTH {
@@ -147,7 +147,7 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
     for number in 0..WRITERS {
         writers.spawn(write(cluster.s3("dc-a"), number, Arc::clone(&stop), Arc::clone(&counted)));
     }
-    wait_until("so many writes", DEADLINE, async || counted.load(Ordering::Relaxed) >= WRITES_MIN).await?;
+    wait_until("enough writes", DEADLINE, async || counted.load(Ordering::Relaxed) >= WRITES_MIN).await?;
     let running = drill(cluster, &["--for", "10m", "--force", "--dir", directory])?;
     let id = running.id().context("a running command")?.to_string();
 
@@ -157,14 +157,14 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
         put.is_ok_and(|status| status == StatusCode::SERVICE_UNAVAILABLE)
     };
     wait_until("the cut", DEADLINE, is_cut).await?;
-    // Slow links would deliver bytes for seconds after their ends were closed.
+    // Reset the slow links. Otherwise they would deliver buffered bytes for seconds after the drill has closed them.
     linked.around("dc-a").for_each(|link| link.reset());
     // Only the datacenter's links are closed, so it still accepts writes.
     let seen = counted.load(Ordering::Relaxed);
     wait_until("writes go on", DEADLINE, async || counted.load(Ordering::Relaxed) > seen + WRITERS).await?;
     stop.store(true, Ordering::Relaxed);
     let writes: Vec<Write> = writers.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
-    // Each read of missing bytes would wait for the slow link.
+    // Remove the delay. Otherwise each read of missing bytes would wait for the slow link.
     for link in linked.around("dc-a") {
         for direction in Direction::BOTH {
             link.set_delay(direction, Duration::ZERO);
@@ -177,7 +177,7 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
         let now = lost(&survivors, &writes).await.inspect_err(|error| println!("{error:#}")).ok();
         std::mem::replace(&mut last, now.clone()) == now && now.is_some()
     };
-    wait_until("what had arrived is applied", SETTLED, settled).await?;
+    wait_until("a stable set of lost keys", SETTLED, settled).await?;
     let lost = last.context("the lost keys")?;
 
     let interrupted = Command::new("kill").args(["-INT", &id]).status().await?;

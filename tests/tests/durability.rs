@@ -2,7 +2,7 @@
 //! present.
 //!
 //! Real processes under a load of every kind of mutation; after each fault, the ledger determines which values may be
-//! read. Faults that need more than a user's rights (strace, a loop mount) are visibly skipped on machines that do not
+//! read. Faults that need special privileges (strace, a loop mount) are reported as skipped on machines that do not
 //! support them.
 
 use std::path::PathBuf;
@@ -161,7 +161,7 @@ fn files_of_kind(cluster: &Cluster, kind: &str) -> Result<Vec<PathBuf>> {
     Ok((first..first + LOGS_AHEAD).map(|number| data.join(format!("meta/{number:06}.log"))).collect())
 }
 
-/// Sends every kind of mutation to a node that must acknowledge none of them. Returns the responses.
+/// Sends every kind of mutation to a node that must refuse all of them. Returns the responses.
 async fn mutations_of_every_kind(
     cluster: &Cluster,
     ledger: &Arc<Ledger>,
@@ -193,7 +193,7 @@ async fn mutations_of_every_kind(
     }
     let mut responses = Vec::new();
     while let Some(response) = requests.join_next().await {
-        responses.extend(response?.ok()); // no response is no acknowledgement
+        responses.extend(response?.ok()); // a request without a response was not acknowledged
     }
     Ok(responses)
 }
@@ -230,7 +230,7 @@ async fn nothing_is_acknowledged_after(test: &str, fault: FailedSync) -> Result<
     cluster.wait_ready().await?;
     ensure!(failing.injected().is_empty(), "a sync failed before the load: {:?}", failing.injected());
     let load = Load::start(clients(&cluster, 4, &random), &ledger);
-    // Calls are counted by thread: if all of them fail, a file of another kind may be the first.
+    // strace counts calls per thread. If syncs of all files fail, the first failure may hit a file of another kind.
     let is_hit = |line: &String| line.contains(&format!("{}>", fault.kind));
     load.until("a sync that fails", async || failing.injected().iter().any(is_hit)).await?;
     let acknowledged = ledger.acknowledged();
@@ -293,7 +293,7 @@ async fn nothing_is_acknowledged_after(test: &str, fault: FailedSync) -> Result<
     agree(&cluster, &ledger).await?;
     let body = describing_body("again", ledger.number(), 100_000);
     s3.put(BUCKET, "again", body.clone()).await.context("the restarted node takes no writes")?;
-    ensure!(s3.get(BUCKET, "again").await? == Some(body), "a write after the restart");
+    ensure!(s3.get(BUCKET, "again").await? == Some(body), "a write after the restart can't be read");
     Ok(())
 }
 
@@ -384,8 +384,8 @@ async fn a_power_cut_after_false_sync_confirmations_is_detected() -> Result<()> 
         }
     };
     let random = Random::of_test("a lying sync");
-    // Large limits: no volume may be created whose registration is then lost, because such a node would rightly not
-    // start.
+    // Keep the default limits, so that the load creates no new volume. Its registration would be lost, and the node
+    // would rightly refuse to start.
     let mut cluster = Cluster::start(on_disk(&disk, 1)).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     cluster.kill_all()?;
@@ -405,7 +405,7 @@ async fn a_power_cut_after_false_sync_confirmations_is_detected() -> Result<()> 
     cluster.spawn_all()?;
     cluster.wait_ready().await?;
     match read_back_locally(&cluster, &ledger, Moment::default()).await {
-        Ok(()) => bail!("{} syncs were lies, and nothing was missed", lying.injected().len()),
+        Ok(()) => bail!("{} syncs were faked, but no lost write was detected", lying.injected().len()),
         Err(caught) => {
             println!("caught: {}", format!("{caught:#}").lines().next().unwrap_or_default());
             Ok(())

@@ -37,7 +37,7 @@ fn customer_key() -> [u8; 32] {
     std::array::from_fn(|at| (at * 7 + 13) as u8)
 }
 
-/// The headers that request each method of encryption, with those that a read needs.
+/// For each method of encryption: its name, the headers of a write, and the headers of a read.
 fn ways() -> Vec<(&'static str, Headers, Headers)> {
     let own = |pairs: &[(&str, &str)]| pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect();
     let customer = key_headers("", &customer_key());
@@ -140,12 +140,12 @@ async fn encrypted_objects_are_readable_everywhere_and_not_in_plaintext_on_disk(
     }
 
     let key = customer_key();
-    assert_eq!(files_with(cluster.directory(), marker("plain").as_bytes())?.len(), 2, "plain bytes would be found");
+    assert_eq!(files_with(cluster.directory(), marker("plain").as_bytes())?.len(), 2, "the search must find plaintext");
     for name in ["managed", "kms", "customer"] {
         assert_eq!(files_with(cluster.directory(), marker(name).as_bytes())?, [""; 0], "{name}");
     }
     for form in [key.to_vec(), BASE64.encode(key).into_bytes(), hex::encode(key).into_bytes()] {
-        assert_eq!(files_with(cluster.directory(), &form)?, [""; 0], "the customer's key, in files or logs");
+        assert_eq!(files_with(cluster.directory(), &form)?, [""; 0], "the customer's key is in a file or log");
     }
     Ok(())
 }
@@ -316,8 +316,8 @@ async fn kms_keys_are_managed_by_the_operator_over_tls_only() -> Result<()> {
         Ok(serde_json::from_slice(&output.stdout)?)
     };
     assert_eq!(list(&["create", "reports"])?["versions"], 1);
-    assert!(list(&["create", "reports"]).is_err(), "it is there already");
-    assert!(list(&["rotate", "other"]).is_err(), "there is none");
+    assert!(list(&["create", "reports"]).is_err(), "the key exists already");
+    assert!(list(&["rotate", "other"]).is_err(), "the key does not exist");
     let settled = async |key: &str, status: u16| {
         let what = format!("{key} responded {status}");
         wait_until(&what, Duration::from_secs(20), async || put(key).await.is_ok_and(|it| it.0 == status)).await

@@ -67,7 +67,8 @@ async fn filled() -> Result<Cluster> {
         levels.into_iter().all(|level| level >= Some(2))
     })
     .await?;
-    // Counting reads all rows, and a partition stops at a damaged one.
+    // Wait until usage is counted before any row is damaged. Counting reads all rows, and would stop the partition at a
+    // damaged one.
     wait_until("counted usage", SETTLED, async || {
         ["dc-a", "dc-b"].into_iter().all(|node| {
             let output = cluster.cli_at(node, &["bucket", "show", BUCKET, "--json"]);
@@ -83,7 +84,7 @@ async fn filled() -> Result<Cluster> {
 async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
     let mut cluster = filled().await?;
     let (is_equal, listing) = verify(&cluster, "dc-a", &["--now"])?;
-    ensure!(is_equal && differences(&listing).is_empty(), "equal datacenters: {listing:#}");
+    ensure!(is_equal && differences(&listing).is_empty(), "intact datacenters differ: {listing:#}");
     let intact = etags(&cluster, "dc-a").await?;
 
     cluster.stop("dc-b")?;
@@ -106,7 +107,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
         .await?;
     for index in 0..OBJECTS - 1 {
         let read = cluster.s3("dc-b").get(BUCKET, &key(index)).await?;
-        ensure!(read == Some(body(index)), "dc-b has other bytes of {}", key(index));
+        ensure!(read == Some(body(index)), "dc-b has wrong content for {}", key(index));
     }
 
     let mirrored = volumes(&cluster, "dc-a")?;
@@ -123,7 +124,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
     let (is_equal, listing) = verify(&cluster, "dc-b", &["--now", "--bytes"])?;
     ensure!(is_equal, "the byte stays damaged: {listing:#}");
     let damage = &listing["verification"]["nodes"][0]["repaired_damage"][0];
-    let damaged = damage["key"].as_str().with_context(|| format!("the object of the byte: {listing:#}"))?;
+    let damaged = damage["key"].as_str().with_context(|| format!("no damaged object is named: {listing:#}"))?;
     ensure!(damage["bucket"] == BUCKET && damaged.starts_with("object-"), "{damage:#}");
 
     // The other datacenter compares, and corrects the one whose row is wrong.
@@ -137,7 +138,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
     wait_until("equal listings", SETTLED, async || etags(&cluster, "dc-b").await.is_ok_and(|now| now == intact))
         .await?;
     let (is_equal, listing) = verify(&cluster, "dc-b", &["--now"])?;
-    ensure!(is_equal, "something is left: {listing:#}");
+    ensure!(is_equal, "differences remain: {listing:#}");
     let shown = cluster.cli_at("dc-a", &["replication", "status"])?;
     let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
     ensure!(shown.contains("Compared with the others: dc-a") && !shown.contains("DIFFERENCES"), "{shown}");
@@ -185,6 +186,6 @@ async fn what_has_not_arrived_is_listed_by_key_and_is_no_difference() -> Result<
     ensure!(differences(&listing).is_empty(), "{listing:#}");
     cluster.wait_replicated("dc-b", &[])?;
     let output = cluster.cli_at("dc-a", &["replication", "backlog", "--to", "dc-b"])?;
-    ensure!(String::from_utf8_lossy(&output.stdout).contains("has everything"), "nothing is missing any more");
+    ensure!(String::from_utf8_lossy(&output.stdout).contains("has everything"), "the backlog is not empty");
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! An expired STS token, with a real process whose clock is moved forward by a restart: a token is valid for at least
-//! 15 minutes.
+//! An expired STS token is rejected. A token is valid for at least 15 minutes, so the test does not wait: it restarts
+//! the node with its clock moved forward.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -7,7 +7,8 @@ use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, HttpResponse, S3, Shape, set_timing};
 
 const BUCKET: &str = "sessions";
-/// Signatures tolerate a difference of 15 minutes in both directions; a token of 15 minutes expires within this range.
+/// The node's clock is first behind and then ahead by this much. Both offsets are within the 15 minutes of skew that
+/// signatures tolerate, and the jump between them expires a token of 15 minutes.
 const APART_MS: i64 = 14 * 60_000;
 
 async fn restarted(cluster: &mut Cluster, clock_offset_ms: i64) -> Result<()> {
@@ -27,7 +28,7 @@ async fn expired_session_tokens_are_rejected_as_expired() -> Result<()> {
     s3.create_bucket(BUCKET).await?;
     s3.put(BUCKET, "key", "body").await?;
     let made = s3.for_service("sts").action("GetSessionToken", &[("DurationSeconds", "900")]).await?.ok()?;
-    let field = |name: &str| made.elements(name).pop().context("temporary credentials are whole");
+    let field = |name: &str| made.elements(name).pop().context("a field of the credentials is missing");
     let session = S3::new(s3.endpoint(), "dc-a", &field("AccessKeyId")?, &field("SecretAccessKey")?);
     let token = field("SessionToken")?;
     let asked = async |session: &S3| -> Result<HttpResponse> {

@@ -10,7 +10,7 @@ use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, volumes, wait_until};
 use serde_json::Value;
 
 const TTL: Duration = Duration::from_secs(8);
-/// Timeout of mirrors, of the expiry of a volume, and of two control groups, on a busy machine.
+/// Timeout that covers mirroring, the expiry of a volume, and commits in both control groups, on a busy machine.
 const DROPPED: Duration = Duration::from_secs(180);
 
 async fn assign(rest: &Rest, query: &str) -> Result<String> {
@@ -48,7 +48,8 @@ async fn expired_blobs_are_gone_and_their_volume_is_dropped_in_every_datacenter(
     let stays = assign(&a, "").await?;
     ensure!(put(&a, &stays, "stays").await? == StatusCode::CREATED);
 
-    // Nodes learn within seconds that all of them understand such volumes. A fid may be too old on a busy machine.
+    // Retry: the nodes need a few seconds to learn that all of them support volumes with a time to live. On a busy
+    // machine, a fid may also expire before it is written.
     let (mut first, mut written) = (String::new(), Instant::now());
     let is_written = async || {
         first = assign(&a, "?ttl=8s").await.unwrap_or_default();
@@ -65,8 +66,8 @@ async fn expired_blobs_are_gone_and_their_volume_is_dropped_in_every_datacenter(
         "another datacenter can't read it: {}",
         read.text()
     );
-    ensure!(volume != volume_of(&stays)?, "blobs that stay have other volumes");
-    ensure!(volume_of(&assign(&a, "?ttl=9s").await?)? != volume, "another time to live has another volume");
+    ensure!(volume != volume_of(&stays)?, "an expiring blob shares a volume with a permanent one");
+    ensure!(volume_of(&assign(&a, "?ttl=9s").await?)? != volume, "two times to live share a volume");
     ensure!(put(&a, &format!("{first}?ttl=9s"), "too long").await? == StatusCode::BAD_REQUEST);
     let is_gone = async || {
         let (here, there) = tokio::join!(a.get(&first), b.get(&first));
@@ -82,8 +83,8 @@ async fn expired_blobs_are_gone_and_their_volume_is_dropped_in_every_datacenter(
         !is_listed && ["dc-a", "dc-b"].iter().all(|node| has_file(&cluster, node, volume).is_ok_and(|has| !has))
     };
     wait_until("the volume to be dropped everywhere", DROPPED, is_dropped).await?;
-    ensure!(a.get(&first).await?.status == StatusCode::NOT_FOUND, "the volume is gone, and so are its blobs");
-    ensure!(put(&a, &first, "late").await? == StatusCode::SERVICE_UNAVAILABLE, "its fids are not written any more");
+    ensure!(a.get(&first).await?.status == StatusCode::NOT_FOUND, "a blob of a dropped volume must be 404");
+    ensure!(put(&a, &first, "late").await? == StatusCode::SERVICE_UNAVAILABLE, "a dropped volume must refuse writes");
     for rest in [&a, &b] {
         let read = rest.call(Method::GET, &stays, &[], Bytes::new()).await?;
         ensure!(read.status == StatusCode::OK && read.text() == "stays", "{}", read.status);

@@ -32,7 +32,7 @@ const KEYS: u64 = 12;
 const PAUSE: Duration = Duration::from_millis(10);
 /// Delay of every byte to and from the datacenter that will be lost.
 const DELAY: Duration = Duration::from_millis(60);
-/// Shared by all bytes of one link, so that object data arrives later than its log entries.
+/// The bandwidth of each link. It is so low that object data arrives later than its log entries.
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(400_000).expect("it is not 0");
 /// Minimum number of writes before the loss.
 const WRITES_MIN: u64 = 400;
@@ -53,8 +53,8 @@ fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
-/// Writes until its server is gone; returns the acknowledged writes of each key, and for each the number of the one
-/// whose outcome is unknown.
+/// Writes until its server is gone; returns the acknowledged writes of each key, and the key and number of the last
+/// write if its outcome is unknown.
 async fn write(
     s3: S3,
     writer: u64,
@@ -88,7 +88,7 @@ async fn found(s3: &S3, key: &str) -> Result<Option<u64>> {
     }
 }
 
-/// The lines of the list without the summary, by key, and the summary.
+/// Reads the list of lost writes. Returns its entries by key, and its summary.
 fn read_list(path: &Path) -> Result<(BTreeMap<String, Value>, Value)> {
     let text = std::fs::read_to_string(path)?;
     let lines = text.lines().map(serde_json::from_str::<Value>).collect::<Result<Vec<_>, _>>()?;
@@ -114,7 +114,7 @@ async fn the_list_of_lost_writes_is_what_the_clients_know() -> Result<()> {
     for writer in 0..WRITERS {
         writers.spawn(write(linked.cluster.s3("dc-a"), writer, Arc::clone(&stop), Arc::clone(&counted)));
     }
-    wait_until("so many writes", DEADLINE, async || counted.load(Ordering::Relaxed) >= WRITES_MIN).await?;
+    wait_until("enough writes", DEADLINE, async || counted.load(Ordering::Relaxed) >= WRITES_MIN).await?;
     linked.cluster.kill("dc-a")?;
     stop.store(true, Ordering::Relaxed);
     let (mut writes, mut unknown) = (BTreeMap::new(), BTreeMap::new());
@@ -147,7 +147,7 @@ async fn the_list_of_lost_writes_is_what_the_clients_know() -> Result<()> {
     Ok(())
 }
 
-/// Each object is in one other datacenter. After the loss its survivors make a second copy.
+/// Each object of dc-a has one mirror. After dc-a is lost, the surviving datacenters make a second copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_that_one_survivor_has_are_copied_to_another() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { code: Some("100"), ..ClusterOptions::new(Shape::Nodes) }).await?;
@@ -159,7 +159,7 @@ async fn objects_that_one_survivor_has_are_copied_to_another() -> Result<()> {
     }
     replicate(&cluster, "dc-b", &ALL, &ALL).await?;
     let would_lose = command_at(&cluster, "dc-b", &["dc", "forget", "dc-a", "--dry-run", "--json"]).await?;
-    let would_lose: Value = serde_json::from_slice(&would_lose.stdout).context("a dry run while it still runs")?;
+    let would_lose: Value = serde_json::from_slice(&would_lose.stdout).context("a dry run while dc-a is up")?;
     ensure!(would_lose["lost_writes"] == 0 && would_lose["state"] == "member", "{would_lose}");
     cluster.kill("dc-a")?;
     forget(&cluster, "dc-b", &["dc-a"]).await?;
@@ -275,7 +275,7 @@ async fn check(
     ensure!(summary["lost_writes"] == listed.len(), "{summary}");
     let count: usize = writes.values().map(Vec::len).sum();
     println!(
-        "{count} writes, {} lost with their bytes ({older} have an older version), {untraced} later",
+        "{count} writes, {} listed as lost ({older} have an older version), {untraced} later ones lost and not listed",
         listed.len()
     );
     Ok(())

@@ -17,13 +17,13 @@ use meridian_tests::{
 };
 
 const BUCKET: &str = "absence";
-/// Each of the two partitions and the catalog keeps a third: about a hundred entries.
+/// The log retention, shared equally by the two partitions and the catalog: about a hundred entries each.
 const RETAIN_BYTES: i64 = 96 << 10;
 /// Writes that run at once.
 const WRITERS: usize = 24;
-/// The timeout of a cut: a member counts as away after 30 s, and the logs are checked every 2 s.
+/// Timeout until the logs are truncated: a member counts as away after 30 s, and the logs are checked every 2 s.
 const CUT: Duration = Duration::from_secs(180);
-/// The timeout of a copy and of all logs, on a busy machine.
+/// Timeout until the full copy is done and all logs are applied, on a busy machine.
 const MERGED: Duration = Duration::from_secs(240);
 /// A copy takes some seconds over such a link.
 const SLOW_BYTES_PER_S: u64 = 40_000;
@@ -94,7 +94,7 @@ async fn a_long_absence_is_merged_both_ways_and_no_delete_returns() -> Result<()
         Direction::BOTH.into_iter().for_each(|way| link.set_rate(way, NonZeroU64::new(SLOW_BYTES_PER_S)));
     }
     logged(&linked.cluster, &["dc-c"], IS_COPIED, MERGED).await?;
-    ensure!(listed(&c).await?.len() > 1000, "dc-c serves what it has while it copies");
+    ensure!(listed(&c).await?.len() > 1000, "dc-c must list its objects during the copy");
     for datacenter in ["dc-c", "dc-a"] {
         linked.cluster.kill(datacenter)?;
         linked.cluster.spawn(datacenter)?;

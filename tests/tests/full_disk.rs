@@ -31,7 +31,7 @@ fn fill(disk: &Path, name: &str, free_bytes: u64) -> Result<PathBuf> {
     let path = disk.join(name);
     let file = std::fs::File::create(&path)?;
     let stat = statvfs(disk)?;
-    let mut taken = (stat.f_bavail * stat.f_frsize).checked_sub(free_bytes).context("there is less free")?;
+    let mut taken = (stat.f_bavail * stat.f_frsize).checked_sub(free_bytes).context("too little free space")?;
     // The file system needs some of the last blocks itself.
     while let Err(error) = fallocate(&file, FallocateFlags::empty(), 0, taken) {
         ensure!(error == Errno::NOSPC && taken > MIB, "fill {}: {error}", path.display());
@@ -102,7 +102,8 @@ async fn a_nearly_full_disk_rejects_uploads_and_serves_everything_else() -> Resu
     holds(&s3, &["kept", "more"]).await
 }
 
-/// Another program fills the disk. The ballast leaves room for deletes. When that room is used up too, deletes wait.
+/// Another program fills the disk. The node deletes its ballast file, which makes room for deletes. When that room is
+/// used up too, deletes wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_completely_full_disk_serves_reads_and_continues_by_itself() -> Result<()> {
     let Some(disk) = small_disk("a completely full disk") else { return Ok(()) };
@@ -158,7 +159,7 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
     let (directory, logs) = (Some(disk.path().join("cluster")), Some(disk.outside()));
     let options = ClusterOptions { datacenters: 1, directory, logs, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
-    set_number(&cluster, "dc-a", "limits", "volume_size_mib", 16)?; // full ones return their space
+    set_number(&cluster, "dc-a", "limits", "volume_size_mib", 16)?; // only full volumes return their space
     cluster.run().await?;
     let s3 = cluster.s3("dc-a");
     s3.create_bucket(BUCKET).await?;
@@ -177,7 +178,8 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
             ensure!(count < 2000, "the disk does not become full");
             continue;
         }
-        // Refusals are fast, and the disk is checked regularly. It may still have room for smaller objects.
+        // All writes failed. Retry until the refusal names the full disk, which the node checks only periodically. The
+        // disk may still have room for smaller objects.
         let refused = s3.call(Method::PUT, &format!("/{BUCKET}/0"), &[], body.clone()).await?;
         let is_full = |text: &str| text.contains("nearly full") || text.contains("disk is full");
         if refused.status == 503 && is_full(&refused.text()) {
@@ -189,7 +191,7 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
 
     let delete = async |number: usize| {
         s3.delete(BUCKET, &number.to_string()).await?;
-        ensure!(s3.get(BUCKET, "kept").await?.as_deref() == Some(b"kept"), "reads go on");
+        ensure!(s3.get(BUCKET, "kept").await?.as_deref() == Some(b"kept"), "reads must continue");
         anyhow::Ok(())
     };
     stream::iter(0..count).map(delete).buffered(WRITERS).try_collect::<Vec<()>>().await?;
@@ -253,7 +255,7 @@ async fn replication_to_a_full_disk_resumes_by_itself() -> Result<()> {
     let is_read = async || there.get(BUCKET, "new").await.is_ok_and(|found| found.is_some_and(|found| found == body));
     wait_until("a read of a missing copy", NOTICE_DEADLINE, is_read).await?;
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--timeout", "1s"];
-    ensure!(!cluster.cli(&words)?.status.success(), "a full disk took the copy");
+    ensure!(!cluster.cli(&words)?.status.success(), "replication to a full disk was reported as complete");
     std::fs::remove_file(filler)?;
     cluster.wait_replicated("dc-b", &[])
 }

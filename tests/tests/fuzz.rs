@@ -20,7 +20,7 @@ const WARM_UP: u64 = 1_000;
 /// How long a request that may be incomplete is held open.
 const READ_TIMEOUT: Duration = Duration::from_millis(40);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(90);
-/// Maximum growth of a process of one datacenter during the test.
+/// Maximum growth of the server's resident memory during the test.
 const GROWTH_KIB_MAX: u64 = 96 << 10;
 const DESCRIPTORS_MORE_MAX: usize = 32;
 
@@ -149,9 +149,11 @@ const FORMS: [&str; 8] = [
     "--b--\r\n",
     "--b\r\nContent-Disposition: form-data; name=\"key\"\r\n\r\nk\r\n--b--\r\n",
     "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"f\"\r\n\r\nx\r\n--b--\r\n",
-    "--b\r\nContent-Disposition: form-data; name=\"key\"\r\n\r\nk\r\n--b\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\nx",
+    "--b\r\nContent-Disposition: form-data; name=\"key\"\r\n\r\nk\r\n--b\r\n\
+     Content-Disposition: form-data; name=\"file\"\r\n\r\nx",
     "--b\r\nContent-Disposition: form-data; name=\"policy\"\r\n\r\ne30=\r\n--b\r\nContent-Disposition: form-data; \
-     name=\"key\"\r\n\r\n${filename}\r\n--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a/b\"\r\n\r\nx\r\n--b--\r\n",
+     name=\"key\"\r\n\r\n${filename}\r\n--b\r\n\
+     Content-Disposition: form-data; name=\"file\"; filename=\"a/b\"\r\n\r\nx\r\n--b--\r\n",
     "--b\r\n\r\n\r\n--b--",
     "--b\r\nContent-Disposition: form-data; name=\"\"\r\n\r\n\r\n--b\r\nContent-Disposition: x\r\n\r\n--b--",
     "--b\r\nContent-Disposition: form-data; name=\"x-amz-algorithm\"\r\n\r\n\u{0}\r\n--b--\r\n",
@@ -233,8 +235,8 @@ impl Fuzz<'_> {
         if !self.one_in(4) {
             headers.extend(self.signature(method, &uri, &headers, &body, is_s3).unwrap_or_default());
         }
-        // A length that is too large would only wait for the timeout of bodies; with one that is too small, the rest is
-        // another request.
+        // The length is never too large, because the server would only wait for its body timeout. If it is too small,
+        // the server parses the rest as another request.
         let length = if self.one_in(20) { body.len() / 2 } else { body.len() };
         let mut text =
             format!("{method} {uri} HTTP/1.1\r\nhost: fuzz\r\nconnection: close\r\ncontent-length: {length}\r\n")
@@ -302,8 +304,8 @@ async fn ask(address: &str, request: &[u8]) -> Result<u16> {
         let _ = writing.write_all(request).await;
         let mut response = Vec::new();
         let mut reading = (&mut reading).take(1 << 20);
-        // If the server waits for more input, it gets the end of the stream; if it is processing the request, it would
-        // treat this as a disconnection.
+        // Close the sending side only after a timeout, for a server that waits for more input. A server that is still
+        // processing the request would treat an earlier close as a disconnect.
         if tokio::time::timeout(READ_TIMEOUT, reading.read_to_end(&mut response)).await.is_err() {
             let _ = writing.shutdown().await;
             let _ = reading.read_to_end(&mut response).await;
@@ -355,7 +357,7 @@ async fn invalid_input_is_rejected_and_stores_nothing() -> Result<()> {
         }
     }
     println!("{wanted} requests: {statuses:?}");
-    ensure!(statuses.get(&200).is_some_and(|count| *count > wanted / 100), "hardly any was understood: {statuses:?}");
+    ensure!(statuses.get(&200).is_some_and(|count| *count > wanted / 100), "too few requests succeeded: {statuses:?}");
     let log = cluster.log("dc-a");
     ensure!(!log.contains("panick"), "a panic: {log}");
     let settled = async || descriptors(pid).is_ok_and(|now| now <= open + DESCRIPTORS_MORE_MAX);
@@ -363,6 +365,6 @@ async fn invalid_input_is_rejected_and_stores_nothing() -> Result<()> {
     let grown = memory_kib(pid)?.saturating_sub(memory);
     println!("memory {memory} KiB after the warm-up, {grown} KiB more at the end; {open} descriptors");
     ensure!(grown <= GROWTH_KIB_MAX, "memory grew by {grown} KiB");
-    ensure!(plain_get(&cluster.rest("dc-a"), "/readyz").await?.0 == 200, "it does not serve any more");
+    ensure!(plain_get(&cluster.rest("dc-a"), "/readyz").await?.0 == 200, "the node is no longer ready");
     Ok(())
 }

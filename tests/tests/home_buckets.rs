@@ -98,7 +98,7 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
         ensure!(b.get(BUCKET, &key).await? == Some(format!("by {winner}").into()), "round {round}");
         let etag = responses[winner].header("etag").context("an ETag")?.to_owned();
         let swapped = winners(&race(&all, BUCKET, &key, ("if-match", &etag)).await?);
-        ensure!(swapped.len() == 1, "round {round}: {swapped:?} have replaced it");
+        ensure!(swapped.len() == 1, "round {round}: expected one winner, got {swapped:?}");
         doubles += usize::from(winners(&race(&all, PLAIN, &key, ABSENT).await?).len() > 1);
     }
     ensure!(doubles > 0, "a bucket without a home had one winner each time: this test shows nothing");
@@ -133,7 +133,7 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
     let late = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[ABSENT], complete.clone()).await?;
     ensure!(late.status == StatusCode::PRECONDITION_FAILED, "{} {}", late.status, late.text());
     let done = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[], complete).await?.ok()?;
-    // A session that wrote through another region reads its own write there.
+    // A session whose write was forwarded reads that write in its own datacenter.
     let token = done.header("x-meridian-token").context("a token")?;
     let read = a.call(Method::GET, &path, &[("x-meridian-after", token)], "").await?.ok()?;
     ensure!(read.text() == "part", "{}", read.text());
@@ -160,7 +160,7 @@ async fn an_unreachable_home_allows_reads_but_no_writes_or_moves() -> Result<()>
         let refused = s3.call(Method::PUT, &object_path(BUCKET, "cut"), &[ABSENT], "elsewhere").await?;
         ensure!(refused.status == StatusCode::SERVICE_UNAVAILABLE, "{} {}", refused.status, refused.text());
         ensure!(refused.header("retry-after").is_some() && refused.text().contains("datacenter dc-b"), "{refused:?}");
-        ensure!(s3.get(BUCKET, "before").await?.as_deref() == Some(&b"1"[..]), "reads go on");
+        ensure!(s3.get(BUCKET, "before").await?.as_deref() == Some(&b"1"[..]), "reads must continue");
         s3.put(PLAIN, "cut", "taken").await?;
     }
     let refused = set_home(&linked, "dc-a", "dc-a").await?;
@@ -173,15 +173,15 @@ async fn an_unreachable_home_allows_reads_but_no_writes_or_moves() -> Result<()>
     b.put(BUCKET, "cut", "at home").await?;
 
     linked.heal();
-    // The write freeze of the failed move is lifted where it was raised.
+    // The failed move froze the bucket. The freeze is lifted in every datacenter that set it.
     let path = object_path(BUCKET, "healed");
-    wait_until("writes go home again", Duration::from_secs(60), async || {
+    wait_until("a forwarded write", Duration::from_secs(60), async || {
         let put = a.call(Method::PUT, &path, &[], "x").await;
         put.is_ok_and(|response| response.status.is_success())
     })
     .await?;
     let raced = race(&all, BUCKET, "cut", ABSENT).await?;
-    ensure!(winners(&raced).is_empty(), "what was written at home in the cut counts: {raced:?}");
+    ensure!(winners(&raced).is_empty(), "the home's write during the cut was ignored: {raced:?}");
     Ok(())
 }
 
@@ -216,7 +216,7 @@ async fn a_moving_home_is_never_in_two_datacenters() -> Result<()> {
             let responses = race(&all, BUCKET, &key, ABSENT).await?;
             let winners = winners(&responses);
             let statuses: Vec<u16> = responses.iter().map(|response| response.status.as_u16()).collect();
-            ensure!(winners.len() <= 1, "{key} was given to {winners:?}: {statuses:?}");
+            ensure!(winners.len() <= 1, "{key} has several winners {winners:?}: {statuses:?}");
             ensure!(statuses.iter().all(|status| [200, 409, 412, 503].contains(status)), "{key}: {responses:?}");
             if let Some(winner) = winners.first() {
                 taken.fetch_add(1, Ordering::Relaxed);
@@ -249,8 +249,8 @@ async fn a_moving_home_is_never_in_two_datacenters() -> Result<()> {
     Ok(())
 }
 
-/// Appends a word to an object as clients do: read it, and replace exactly the version that was read. Returns how often
-/// another client was first.
+/// Appends a word to an object as clients do: read it, and replace exactly the version that was read. Returns the
+/// number of attempts that lost to another client.
 async fn append(s3: &S3, key: &str, word: &str) -> Result<usize> {
     let path = object_path(BUCKET, key);
     let mut lost_to: Option<String> = None;
@@ -260,7 +260,7 @@ async fn append(s3: &S3, key: &str, word: &str) -> Result<usize> {
             StatusCode::NOT_FOUND => (ABSENT, String::new()),
             _ => (("if-match", read.header("etag").context("an ETag")?), read.text()),
         };
-        // The refusal has shown that there is another version, so this one can't be read again.
+        // A failed precondition proved that a newer version exists, so a read must not return the older one again.
         ensure!(lost_to.as_deref() != Some(condition.1), "{word}: the version that was refused is read again");
         let put = s3.call(Method::PUT, &path, &[condition], format!("{text}{word} ")).await?;
         match put.status {
@@ -274,7 +274,7 @@ async fn append(s3: &S3, key: &str, word: &str) -> Result<usize> {
 }
 
 /// A client reads its own writes in whichever datacenter it uses (read-your-write-anywhere). The links are so slow that
-/// a response without a wait would always be too early.
+/// the read would always miss the write if the response did not wait for replication.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> {
     let linked = start("dc-b").await?;
@@ -292,7 +292,7 @@ async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> 
             s3.call(Method::DELETE, &object_path(BUCKET, &key), &[], "").await?.ok()?;
             ensure!(s3.get(BUCKET, &key).await?.is_none(), "{datacenter} still shows {key}");
         }
-        // Settings are changed in the catalog, and deletes of many keys in many partitions.
+        // The same holds for bucket settings, which are stored in the catalog, and for copies.
         let tagging = "<Tagging><TagSet><Tag><Key>by</Key><Value>VALUE</Value></Tag></TagSet></Tagging>";
         let path = format!("/{BUCKET}?tagging");
         s3.call(Method::PUT, &path, &[], tagging.replace("VALUE", datacenter)).await?.ok()?;
@@ -323,7 +323,8 @@ async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> 
     let wanted: Vec<String> = ALL.iter().flat_map(|at| (0..6).map(move |round| format!("{at}/{round}"))).collect();
     ensure!(words == wanted, "the journal has {text}");
 
-    // While only the log is cut, the write is kept and its response is late, for a limited time.
+    // Only the link for the log is cut. The write succeeds in the home, and its response waits for replication for a
+    // limited time.
     let log = linked.asks("dc-a", "dc-b").next().context("a link for calls")?;
     log.cut();
     log.reset();

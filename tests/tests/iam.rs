@@ -69,7 +69,7 @@ async fn users_of_an_account_have_their_permissions_in_every_datacenter() -> Res
     assert_eq!(status(&bob, Method::GET, "/anns-bucket/key").await?, StatusCode::OK);
     bob.create_bucket("bobs-bucket").await?;
     let buckets = ann.call(Method::GET, "/", &[], Bytes::new()).await?.ok()?;
-    assert_eq!(buckets.elements("Name"), ["anns-bucket", "bobs-bucket"], "what a user makes is its account's");
+    assert_eq!(buckets.elements("Name"), ["anns-bucket", "bobs-bucket"], "the account must own bob's bucket");
 
     // The other datacenter knows the user, its key and its policy.
     cluster.wait_replicated("dc-b", &[])?;
@@ -151,7 +151,8 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
          "Condition":{"ArnLike":{"iam:PolicyARN":"arn:aws:iam::aws:policy/Administrator*"}}},
         {"Effect":"Deny","Action":"iam:TagUser","Resource":"*",
          "Condition":{"ForAnyValue:StringEquals":{"aws:TagKeys":"team"}}},
-        {"Effect":"Deny","Action":"iam:GetUser","Resource":"*","Condition":{"StringEquals":{"aws:ResourceTag/kept":"yes"}}}]}"#;
+        {"Effect":"Deny","Action":"iam:GetUser","Resource":"*",
+         "Condition":{"StringEquals":{"aws:ResourceTag/kept":"yes"}}}]}"#;
     let guard = [("UserName", "bob"), ("PolicyName", "guard"), ("PolicyDocument", deny)];
     iam.action("PutUserPolicy", &guard).await?.ok()?;
     let all = [("UserName", "bob"), ("PolicyArn", "arn:aws:iam::aws:policy/AdministratorAccess")];
@@ -203,7 +204,7 @@ struct SessionClient {
 
 impl SessionClient {
     fn of(cluster: &Cluster, datacenter: &str, response: &HttpResponse) -> Result<Self> {
-        let field = |name: &str| response.elements(name).pop().context("temporary credentials are whole");
+        let field = |name: &str| response.elements(name).pop().context("a field of the credentials is missing");
         let s3 = client(cluster, datacenter, &field("AccessKeyId")?, &field("SecretAccessKey")?)?;
         Ok(Self { s3, token: field("SessionToken")? })
     }

@@ -38,7 +38,7 @@ async fn wait_for_state(cluster: &Cluster, states: &[&str]) -> Result<()> {
     waited.await.with_context(|| format!("not {states:?}: {last:#}"))
 }
 
-/// A new cluster learns within a moment which releases its nodes run.
+/// Waits for the feature level that imports need. A new cluster first has to learn which releases its nodes run.
 async fn wait_until_imports_are_known(cluster: &Cluster) -> Result<()> {
     let are_known = async || {
         let status = json(cluster, &["status"]).unwrap_or_default();
@@ -105,7 +105,7 @@ async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
     a.put("plain", "k/001", "written here").await?;
     b.delete("plain", "k/002").await?;
     let taken = a.call(Method::PUT, "/plain/k/003", &[("if-none-match", "*")], "x").await?;
-    assert_eq!(taken.status, StatusCode::PRECONDITION_FAILED, "the old store has it");
+    assert_eq!(taken.status, StatusCode::PRECONDITION_FAILED, "the key exists in the old store");
     there.put("plain", "k/004", "changed there").await?;
     assert_eq!(get(&a, "plain", "k/004").await?.ok()?.text(), "changed there");
 
@@ -130,7 +130,7 @@ async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
     old.kill_all()?;
     new.wait_replicated("dc-b", &[])?;
     for s3 in [&a, &b] {
-        assert_eq!(versions(s3, "versioned").await?, expected.0, "every version in its order, with its date");
+        assert_eq!(versions(s3, "versioned").await?, expected.0, "versions, order and dates must match");
         let tags = s3.call(Method::GET, "/versioned?tagging", &[], Bytes::new()).await?.ok()?;
         assert_eq!(tags.elements("Value"), ["x"]);
         assert_eq!(get(s3, "plain", "k/001").await?.ok()?.text(), "written here");
@@ -145,12 +145,12 @@ async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
             assert_eq!(get(s3, "plain", key).await?.ok()?.header("last-modified"), date.as_deref(), "{key}");
         }
         let here: BTreeMap<_, _> = s3.list("plain", "").await?.into_iter().collect();
-        assert_eq!(here.len(), OBJECTS, "all but the one that was deleted here");
+        assert_eq!(here.len(), OBJECTS, "only the object deleted here may be missing");
         let same = expected.1.iter().filter(|(key, _)| !["k/001", "k/002"].contains(&&**key));
         for (key, etag) in same {
             assert_eq!(here.get(key), Some(etag), "{key}");
         }
-        assert!(versions(s3, "plain").await?.iter().all(|version| !version.contains("k/002")), "no marker is left");
+        assert!(versions(s3, "plain").await?.iter().all(|version| !version.contains("k/002")), "a marker remains");
     }
     Ok(())
 }
@@ -229,7 +229,7 @@ async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()>
     let ended = json(&new, &["import", "cut-over", NAME])?;
     assert_eq!(ended["errors"], 0, "{ended:#}");
     let here = new.s3("dc-a");
-    assert_eq!(versions(&here, "large").await?, versions(&there, "large").await?, "nothing lost, nothing twice");
+    assert_eq!(versions(&here, "large").await?, versions(&there, "large").await?, "lost or duplicate versions");
     for number in 0..OBJECTS {
         let found = here.get("large", &format!("{number:03}")).await?.context("an object")?;
         assert!(found.len() == SIZE && found.iter().all(|byte| *byte == number as u8), "{number}");

@@ -27,16 +27,16 @@ async fn long_copies_start_their_response_before_they_complete() -> Result<()> {
         let copied = s3.call(Method::PUT, path, &[("x-amz-copy-source", "slow/source")], Bytes::new()).await?;
         let text = copied.text();
         ensure!(copied.status == StatusCode::OK && copied.header("content-length").is_none(), "{copied:?}");
-        ensure!(text.starts_with("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n "), "no space came first: {text:?}");
+        ensure!(text.starts_with("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n "), "no keep-alive space: {text:?}");
         etag = copied.elements("ETag").pop().context("a copy has an ETag")?;
     }
     let complete = format!(
         "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
     );
     let completed = s3.call(Method::POST, &format!("/slow/parts?uploadId={upload}"), &[], complete).await?;
-    ensure!(completed.elements("ETag").len() == 1, "early or not, it is one document: {}", completed.text());
+    ensure!(completed.elements("ETag").len() == 1, "expected exactly one ETag: {}", completed.text());
     for key in ["copy", "parts"] {
-        ensure!(s3.get("slow", key).await?.is_some_and(|found| found == body), "{key} is another object");
+        ensure!(s3.get("slow", key).await?.is_some_and(|found| found == body), "{key} has wrong content");
     }
     Ok(())
 }

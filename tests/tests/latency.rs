@@ -23,7 +23,7 @@ const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 
 /// The tests run one at a time.
 static MACHINE: Mutex<()> = Mutex::const_new(());
 
-/// Nothing else runs on the machine, so the strict limits apply.
+/// Whether this is the long form. Nothing else runs on the machine then, so the strict limits apply.
 fn is_long_form() -> bool {
     std::env::var_os("MERIDIAN_TEST_FULL").is_some()
 }
@@ -116,15 +116,15 @@ async fn visible_after(a: &S3, b: &S3, round: usize) -> Result<(Duration, Durati
     println!(
         "{PUTS} writes in {sending:?}; read in dc-b after the acknowledgement: p50 {p50:?}, p99 {p99:?}, {most:?}"
     );
-    ensure!(p50 >= DELAY / 2, "{p50:?} is less than the link takes: it was not crossed");
+    ensure!(p50 >= DELAY / 2, "{p50:?} is below the link's delay, so the link was bypassed");
     Ok((p50, p99))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_visible_in_other_datacenters_soon_at_20_ms_rtt() -> Result<()> {
     const P99_MAX: Duration = Duration::from_millis(500);
-    // The strict limit applies where nothing else runs; beside other work, the test only detects a lost pull or a
-    // timer.
+    // The strict limit applies where nothing else runs; beside other work, the test only detects gross delays: a lost
+    // pull request, or replication that waits for a timer.
     let p50_max = Duration::from_millis(if is_long_form() { 50 } else { 100 });
 
     let _machine = MACHINE.lock().await;
@@ -134,7 +134,7 @@ async fn writes_are_visible_in_other_datacenters_soon_at_20_ms_rtt() -> Result<(
     }
     let (a, b) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"));
     let mut measured = Vec::new();
-    // A stalled machine spoils one round, but a lost pull or a timer would spoil all of them.
+    // A stalled machine spoils one round, but such a bug would spoil all of them.
     for round in 0..if is_long_form() { 1 } else { 3 } {
         let (p50, p99) = visible_after(&a, &b, round).await?;
         if p50 < p50_max && p99 < P99_MAX {
@@ -177,7 +177,7 @@ async fn a_node_started_with_a_fast_clock_accepts_no_writes_until_corrected() ->
     wait_until("status naming dc-a's clock", NOTICE_DEADLINE, is_named).await?;
     let refused = a.call(http::Method::PUT, &format!("/{BUCKET}/from-a"), &[], "ahead").await?;
     ensure!(refused.status == 503, "{refused:?}");
-    ensure!(b.get(BUCKET, "from-a").await?.is_none(), "a stamp of the future was merged");
+    ensure!(b.get(BUCKET, "from-a").await?.is_none(), "a write with a future stamp was replicated");
     b.put(BUCKET, "from-b", "still right").await?;
 
     cluster.stop("dc-a")?;

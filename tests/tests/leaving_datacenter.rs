@@ -30,7 +30,7 @@ async fn everything_is_stored_elsewhere_when_a_datacenter_has_left() -> Result<(
             s3.put(BUCKET, &format!("{datacenter}/{index}"), body(datacenter, index)).await?;
         }
     }
-    // A client that writes to it until it refuses: no acknowledged write is lost, however late.
+    // A client writes to dc-a until it is refused. Even its last acknowledged write must survive.
     let s3 = cluster.s3("dc-a");
     let writer = tokio::spawn(async move {
         let mut acknowledged = 0;
@@ -47,7 +47,7 @@ async fn everything_is_stored_elsewhere_when_a_datacenter_has_left() -> Result<(
     let removed: Value = serde_json::from_slice(&output.stdout)?;
     ensure!(removed["state"] == "forgotten" && removed["lost_writes"] == 0, "{removed}");
     let refused = cluster.s3("dc-a").call(Method::PUT, &object_path(BUCKET, "late"), &[], Bytes::new()).await;
-    ensure!(refused.is_ok_and(|response| response.status == StatusCode::SERVICE_UNAVAILABLE), "dc-a takes writes");
+    ensure!(refused.is_ok_and(|response| response.status == StatusCode::SERVICE_UNAVAILABLE), "dc-a gave no 503");
 
     let acknowledged = writer.await?;
     ensure!(acknowledged > 0, "dc-a has taken no write before it left");

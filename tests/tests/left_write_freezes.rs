@@ -1,5 +1,6 @@
-//! Deletions and moves of buckets whose coordinator crashes: the write freezes in all datacenters end by themselves,
-//! and only if nothing was committed under them (freeze-bucket-everywhere, home-takes-all-writes), with real processes.
+//! The coordinator crashes while it deletes a bucket or sets its home. If it had committed nothing, all datacenters
+//! lift their write freezes by themselves. Otherwise they apply its decision (freeze-bucket-everywhere,
+//! home-takes-all-writes). Real processes.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ async fn a_bucket_stays_writable_if_the_coordinator_of_its_deletion_crashed() ->
     let deleting = tokio::spawn(async move { client.call(Method::DELETE, &format!("/{BUCKET}"), &[], "").await });
     wait_until("the deletion being agreed on", TIMEOUT, async || held.exists()).await?;
     for datacenter in ALL {
-        // A status that clients retry, not a conflict.
+        // A frozen bucket returns 503, which clients retry, and not 409.
         ensure!(put(&cluster, datacenter, "early").await? == StatusCode::SERVICE_UNAVAILABLE, "{datacenter}");
     }
     cluster.kill(COORDINATOR)?;

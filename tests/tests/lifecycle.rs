@@ -49,7 +49,8 @@ async fn objects_expire_by_prefix_tag_and_size() -> Result<()> {
          <Expiration><Date>2020-01-01T00:00:00Z</Date></Expiration></Rule>\
          <Rule><ID>off</ID><Filter><Prefix>kept/</Prefix></Filter><Status>Disabled</Status>\
          <Expiration><Days>1</Days></Expiration></Rule>\
-         <Rule><ID>uploads</ID><Filter/>{ON}<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>\
+         <Rule><ID>uploads</ID><Filter/>{ON}\
+         <AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>\
          </AbortIncompleteMultipartUpload></Rule>"
     ));
     put(&s3, "/expiring?lifecycle", &document).await?;
@@ -71,7 +72,7 @@ async fn objects_expire_by_prefix_tag_and_size() -> Result<()> {
         listed.is_ok_and(|listed| listed.status.is_success() && listed.elements("UploadId").is_empty())
     };
     wait_until("the upload to be aborted", SOON, async || uploads().await).await?;
-    assert!(left().await, "a disabled rule and no rule take nothing");
+    assert!(left().await, "an object without an enabled rule has expired");
     Ok(())
 }
 
@@ -104,7 +105,8 @@ async fn versions_expire_once_across_datacenters_and_locked_ones_remain() -> Res
     // Noncurrent versions are removed, except the locked one; then the delete marker that has no other versions.
     let remove = rules(&format!(
         "<Rule><ID>x</ID><Filter/>{ON}<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>\
-         </NoncurrentVersionExpiration><Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration></Rule>"
+         </NoncurrentVersionExpiration>\
+         <Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration></Rule>"
     ));
     put(&a, "/versioned?lifecycle", &remove).await?;
     for s3 in [&a, &b] {

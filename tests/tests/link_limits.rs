@@ -1,5 +1,5 @@
-//! Limits of a link, and how soon a silent one is abandoned: the rate limit of `[replication]`, a wait for a datacenter
-//! that accepts connections and never responds, and a shutdown while others wait for changes.
+//! Limits and timeouts of links: the rate limit in `[replication]`, `replication wait` for a datacenter that accepts
+//! connections but never responds, and a shutdown while other datacenters have long polls pending.
 //!
 //! Real processes; traffic between datacenters passes through proxies if a test breaks it.
 
@@ -52,7 +52,8 @@ async fn a_rate_limited_link_respects_its_limit_and_does_not_slow_others() -> Re
     let free = began.elapsed();
     reaches(&cluster, "dc-b").await?;
     let capped = began.elapsed();
-    // The bytes of a quarter of a second may arrive at once, and the test does not wait for the last response.
+    // Allow one second less: the limit permits a burst of a quarter of a second, and the test does not wait for the
+    // last response.
     let least = (OBJECT_BYTES * OBJECTS) as f64 / BYTES_PER_SECOND_MAX as f64 - 1.0;
     println!("{OBJECTS} objects of {OBJECT_BYTES} bytes: {free:?} without a cap, {capped:?} with one");
     ensure!(capped.as_secs_f64() > least, "{capped:?} is less than the cap allows");
@@ -79,7 +80,7 @@ async fn wait_times_out_for_an_unresponsive_datacenter_and_reports_the_link() ->
             quickest = quickest.min(began.elapsed());
             let said = String::from_utf8_lossy(&output.stderr);
             ensure!(output.status.code() == Some(2), "{:?}: {said}", output.status);
-            ensure!(said.contains("dc-b") && said.contains("dc-a"), "it names the link: {said}");
+            ensure!(said.contains("dc-b") && said.contains("dc-a"), "the error does not name the link: {said}");
             if quickest <= Duration::from_secs(timeout) + GRACE {
                 break;
             }

@@ -69,7 +69,7 @@ async fn write(s3: S3, bucket: &'static str, prefix: String, stop: Arc<AtomicBoo
         let (key, began_ms) = (format!("{prefix}/{round:05}"), unix_ms());
         let response = s3.call(Method::PUT, &object_path(bucket, &key), &[], key.clone()).await;
         if stop.load(Ordering::Relaxed) {
-            break; // a response that arrives with the death is neither acknowledged nor lost
+            break; // a request in progress at the kill counts as neither acknowledged nor lost
         }
         match response {
             Ok(response) if response.status.is_success() => {
@@ -83,7 +83,7 @@ async fn write(s3: S3, bucket: &'static str, prefix: String, stop: Arc<AtomicBoo
     acknowledged
 }
 
-/// The writes that the survivor does not have with their bytes.
+/// The writes that the survivor can't read, because their entries or their bytes are missing.
 async fn lost(survivor: &S3, writes: Vec<Write>) -> Result<Vec<Write>> {
     let (mut lost, mut reads) = (Vec::new(), JoinSet::new());
     for write in writes {
@@ -155,7 +155,7 @@ async fn a_killed_datacenter_takes_no_more_than_the_budget_with_it() -> Result<(
         linked.cluster.wait_ready().await?;
         replicate(&linked.cluster, "dc-a", &BOTH, &BOTH).await?;
     }
-    ensure!(without_budget_ms > BUDGET_MS + MARGIN_MS, "a bucket without a budget loses no more: this shows nothing");
+    ensure!(without_budget_ms > BUDGET_MS + MARGIN_MS, "inconclusive: the plain bucket stayed within the budget too");
     Ok(())
 }
 
@@ -205,7 +205,7 @@ async fn a_budget_decides_what_happens_when_no_other_datacenter_is_reachable() -
     wait_until("writes are refused", DEADLINE, refused).await?;
     ensure!(until_state(&linked, "refusing").await?["refused"].as_u64() > Some(0));
     a.put(PLAIN, "cut", "a bucket without a budget goes on").await?;
-    ensure!(a.get(GUARDED, "before").await?.is_some(), "reads go on");
+    ensure!(a.get(GUARDED, "before").await?.is_some(), "reads must continue");
 
     set(&linked, &["--max-loss", "5s", "--when-unreachable", "accept"]).await?;
     a.put(GUARDED, "accepted", "x").await?;
@@ -214,7 +214,7 @@ async fn a_budget_decides_what_happens_when_no_other_datacenter_is_reachable() -
 
     linked.heal();
     let held = until_state(&linked, "held").await?;
-    ensure!(held["uncovered_at_ms"].as_u64() > Some(0), "it did not always hold: {held}");
+    ensure!(held["uncovered_at_ms"].as_u64() > Some(0), "the earlier violation is not shown: {held}");
     ensure!(set(&linked, &["--max-loss", "none"]).await?["max_loss"].is_null());
     Ok(())
 }

@@ -25,13 +25,14 @@ const WRITERS: u64 = 4;
 const PAUSE: Duration = Duration::from_millis(4);
 /// Delay of every byte to and from the datacenter that will be lost.
 const DELAY: Duration = Duration::from_millis(150);
-/// Shared by all bytes of one link, so that object data arrives later than its log entries.
+/// The bandwidth of each link. It is so low that object data arrives later than its log entries.
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(100_000).expect("it is not 0");
 /// Minimum number of writes before the loss.
 const WRITES_MIN: u64 = 400;
 /// Stamps and the times of the test are read from the same clock, with a resolution of a millisecond.
 const STAMP_MARGIN_MS: u64 = 2;
-/// Concurrent GETs at one survivor: each one that finds an entry without its bytes waits for unreachable datacenters.
+/// Concurrent GETs at one survivor. The number is high, because each GET that finds an entry without its bytes waits
+/// for unreachable datacenters.
 const READS_AT_ONCE: usize = 600;
 
 /// An acknowledged write.
@@ -157,7 +158,7 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
         }
         counted.load(Ordering::Relaxed) >= WRITES_MIN
     };
-    wait_until("so many writes", CONVERGE_DEADLINE, asked_enough).await?;
+    wait_until("enough writes", CONVERGE_DEADLINE, asked_enough).await?;
     linked.cluster.kill("dc-a")?;
     stop.store(true, Ordering::Relaxed);
     let mut writes: Vec<Write> = writers.join_all().await.into_iter().flatten().collect();
@@ -170,7 +171,7 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
         let Ok(screen) = ReplicationScreen::of(cluster, "dc-b").await else { return false };
         SURVIVORS.iter().all(|to| is_down(&screen, "dc-a", to).unwrap_or(false))
     };
-    wait_until("the death being shown", CONVERGE_DEADLINE, over).await?;
+    wait_until("dc-a being shown as down", CONVERGE_DEADLINE, over).await?;
     replicate(cluster, "dc-b", &SURVIVORS, &SURVIVORS).await?;
     last.push(ask(cluster, "dc-c").await?);
     sever(linked.between("dc-b", "dc-c")); // isolates both survivors
@@ -184,7 +185,7 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
     Ok(())
 }
 
-/// Checks that everything lost is above every watermark that was shown.
+/// Checks that every lost write is newer than the watermarks that the status showed.
 fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> Result<()> {
     let mut durable_anywhere_ms = 0;
     for (survivor, found) in survivors {
@@ -205,17 +206,18 @@ fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> R
     // After the loss, the status is based on the last report of dc-a, if one arrived over the slow link, and is marked
     // as stale.
     let exposure = shown.screen.exposure("dc-a").ok();
-    ensure!(exposure.is_some() || shown.asked == "dc-c", "nothing is said of the loss of dc-a");
+    ensure!(exposure.is_some() || shown.asked == "dc-c", "the status has no exposure row for dc-a");
     if let Some(exposure) = exposure.as_ref().filter(|exposure| !exposure.stale) {
         let (writes, missing) = (exposure.writes_without_copy, exposure.missing_bytes.iter().min().copied());
-        ensure!(missing.is_some(), "nothing is said of dc-a's bytes");
+        ensure!(missing.is_some(), "the status has no byte counts for dc-a");
         ensure!(count as u64 <= writes, "{count} writes are lost, {writes} were shown");
         ensure!(Some(bytes) <= missing, "{bytes} bytes are lost, {missing:?} were shown");
     }
     let without_bytes = survivors.iter().map(|(_, found)| found.iter().filter(|f| **f == Found::EntryOnly).count());
     println!(
-        "asked {}: {} of {} acknowledged writes are lost, {count} of them ({bytes} bytes) acknowledged before it was asked; \
-         {:?} were shown with no other copy; the first {} ms above the watermark shown; entries without bytes: {:?}",
+        "asked {}: {} of {} acknowledged writes are lost, {count} of them ({bytes} bytes) acknowledged before the \
+         status; {:?} were shown with no other copy; the first is {} ms above the shown watermark; \
+         entries without bytes: {:?}",
         shown.asked,
         lost.len(),
         writes.len(),

@@ -17,10 +17,10 @@ const BUCKET: &str = "many";
 const DATACENTERS: [&str; 2] = ["dc-a", "dc-b"];
 /// The default limit of file descriptors in a shell.
 const DESCRIPTORS: usize = 1024;
-/// More than half of a volume of 1 MiB: each object takes a volume of its own, and a second one fails to append first.
+/// More than half of a volume of 1 MiB. The append of a second object fails, so each object gets a volume of its own.
 const OBJECT_SIZE: usize = 530 << 10;
 const WRITES_AT_ONCE: usize = 2;
-/// The longest that a write may take, with its repetitions.
+/// Timeout of a write, including its retries.
 const WRITTEN: Duration = Duration::from_secs(30);
 /// The unit of times in /proc, on every Linux.
 const TICKS_PER_S: u64 = 100;
@@ -51,8 +51,8 @@ const CONSOLE: [(&str, &str); 14] = [
 ];
 const CONSOLE_ROUNDS: usize = 9;
 
-/// The number of small objects, and the longest median time of a request of the console. In a short run other tests use
-/// the machine.
+/// The number of small objects, and the limit for the median latency of a console request. The limit is higher in a
+/// short run, which shares the machine with other tests.
 fn console_size() -> (usize, Duration) {
     let is_full = std::env::var_os("MERIDIAN_TEST_FULL").is_some();
     if is_full { (1_000_000, Duration::from_millis(200)) } else { (2_000, Duration::from_secs(2)) }
@@ -83,7 +83,7 @@ async fn read(cluster: &Cluster, datacenter: &str, count: usize) -> Result<()> {
     let s3 = cluster.s3(datacenter);
     for index in (0..count).step_by(1 + count / 100) {
         let found = s3.get(BUCKET, &index.to_string()).await?;
-        ensure!(found == Some(body(index)), "{datacenter} has other bytes of {index}");
+        ensure!(found == Some(body(index)), "{datacenter} has wrong content for {index}");
     }
     Ok(())
 }
@@ -145,7 +145,7 @@ async fn more_volumes_than_descriptors_are_written_mirrored_and_cheap_at_rest() 
     let listed = cluster.cli_at("dc-a", &["volume", "list", "--json"])?;
     let listed: Value = serde_json::from_slice(&listed.stdout)?;
     let volumes = listed.as_array().map_or(0, Vec::len);
-    ensure!(volumes > DESCRIPTORS / 2, "{volumes} volumes have no more files than there are descriptors");
+    ensure!(volumes > DESCRIPTORS / 2, "{volumes} volumes are too few to exceed the descriptor limit");
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     for datacenter in DATACENTERS {
         read(&cluster, datacenter, count).await?;

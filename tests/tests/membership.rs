@@ -68,7 +68,7 @@ impl Clients {
         wait_until("further writes", SETTLED, async || writes() >= target).await
     }
 
-    /// The rounds that were acknowledged last, by key.
+    /// Stops the clients. Returns the last acknowledged round of each key.
     async fn end(mut self) -> Result<BTreeMap<usize, usize>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut written = BTreeMap::new();
@@ -100,7 +100,7 @@ async fn work(client: usize, s3: &[S3], stop: &AtomicBool, counts: &Counts) -> R
     Ok(written)
 }
 
-/// An overwrite may be tried again: it has the same content.
+/// Retries a failed write at the next node. This is safe, because every attempt has the same content.
 async fn put(s3: &[S3], step: usize, (key, round): (usize, usize), counts: &Counts) -> Result<()> {
     let until = Instant::now() + WRITE_PATIENCE;
     for attempt in 0.. {
@@ -171,7 +171,7 @@ async fn wait_for_repair(cluster: &Cluster, node: &str) -> Result<()> {
         let copies = last["copies"].as_array().is_some_and(Vec::is_empty);
         copies && last["short_volumes"] == 0 && last["mirrors_fetched"] == 0
     };
-    wait_until("every code being satisfied", SETTLED, is_done).await.with_context(|| format!("{last:#}"))
+    wait_until("all replica codes being met", SETTLED, is_done).await.with_context(|| format!("{last:#}"))
 }
 
 fn node_entry(cluster: &Cluster, asked: &str, name: &str) -> Result<Value> {
@@ -221,7 +221,7 @@ fn prepare(datacenters: u16, size: &Size) -> Result<Cluster> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_replaced_while_clients_work() -> Result<()> {
     let size = size();
-    let size = Size { large_objects: size.large_objects / 4, ..size }; // three datacenters store each
+    let size = Size { large_objects: size.large_objects / 4, ..size }; // each object is stored three times
     let mut cluster = prepare(3, &size)?;
     cluster.run().await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
@@ -294,7 +294,7 @@ async fn a_drained_node_gives_away_its_volumes_and_mirrors() -> Result<()> {
     // The last byte of a volume's id is its datacenter.
     let datacenter_of = |(_, name): &(String, String)| Some(name.split('-').next()?.parse::<u32>().ok()? & 0xff);
     let owners: BTreeSet<u32> = held.keys().filter_map(datacenter_of).collect();
-    ensure!(owners == [1, 2].into(), "it has no volumes or no mirrors: {held:?}");
+    ensure!(owners == [1, 2].into(), "dc-a-2 must hold both volumes and mirrors: {held:?}");
 
     json(&cluster, "dc-a-1", &["node", "drain", "dc-a-2"])?;
     let mut left = held;
@@ -349,7 +349,7 @@ async fn write_large_objects(cluster: &Cluster, size: &Size) -> Result<()> {
     Ok(())
 }
 
-/// Whether no node holds more than 15 % above the mean, with a tolerance of one volume.
+/// Whether the bytes of each node are within 15 % of the mean, or within one and a half volumes of it.
 fn is_balanced(cluster: &Cluster, names: &[&str], size: &Size) -> Result<bool> {
     let volume = (size.volume_mib << 20) * 3 / 2;
     let held = |name: &&str| -> Result<u64> { node_entry(cluster, "dc-a-1", name)?["bytes"].as_u64().context("bytes") };
@@ -379,9 +379,9 @@ async fn a_datacenter_grows_and_shrinks_while_clients_work() -> Result<()> {
     cluster.wait_ready().await?;
     let all = ["dc-a-1", "dc-a-2", "dc-a-3", "dc-a-4", "dc-a-5"];
     let balanced = async || is_balanced(&cluster, &all, &size).unwrap_or(false);
-    wait_until("five nodes holding as much each", SETTLED, balanced).await?;
+    wait_until("balanced data on five nodes", SETTLED, balanced).await?;
     let spread = async || has_even_partitions(&cluster, &all, &size).unwrap_or(false);
-    wait_until("five nodes with as many partitions each", SETTLED, spread).await?;
+    wait_until("balanced partitions on five nodes", SETTLED, spread).await?;
 
     for name in ["dc-a-5", "dc-a-4"] {
         let output = cluster.cli(&["node", "remove", name])?;
@@ -389,7 +389,7 @@ async fn a_datacenter_grows_and_shrinks_while_clients_work() -> Result<()> {
         cluster.retire(name)?;
     }
     let refused = cluster.cli(&["node", "remove", "dc-a-3", "--dry-run"])?;
-    ensure!(refused.status.success(), "two nodes meet the code: {}", String::from_utf8_lossy(&refused.stderr));
+    ensure!(refused.status.success(), "two nodes must be enough: {}", String::from_utf8_lossy(&refused.stderr));
     clients.write_more(40).await?;
     let counts = Arc::clone(&clients.counts);
     let written = clients.end().await?;
@@ -398,9 +398,9 @@ async fn a_datacenter_grows_and_shrinks_while_clients_work() -> Result<()> {
     ensure!(failed == 0 || !size.is_strict, "{failed} requests failed");
     wait_for_repair(&cluster, "dc-a-1").await?;
     let balanced = async || is_balanced(&cluster, &all[..3], &size).unwrap_or(false);
-    wait_until("three nodes holding as much each", SETTLED, balanced).await?;
+    wait_until("balanced data on three nodes", SETTLED, balanced).await?;
     let spread = async || has_even_partitions(&cluster, &all[..3], &size).unwrap_or(false);
-    wait_until("three nodes with as many partitions each", SETTLED, spread).await?;
+    wait_until("balanced partitions on three nodes", SETTLED, spread).await?;
     for node in &all[..3] {
         read_all(&cluster, node, &written).await?;
     }

@@ -1,5 +1,6 @@
-//! A mounted bucket: what programs write is what S3 and other datacenters have, attributes are kept, locks hold between
-//! mounts, a mount goes on when its datacenter is down, and its memory is limited when nothing can be stored.
+//! A mounted bucket. Files that programs write are visible through S3 and in other datacenters. Attributes are kept,
+//! and locks work across mounts. A mount fails over when its datacenter is down, and its memory stays bounded when
+//! nothing can be stored.
 //!
 //! Skipped where FUSE is missing. `MERIDIAN_TEST_FULL=1` writes six files of 1 GiB while the store is down for 30 s.
 
@@ -19,7 +20,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, Lines};
 const DEADLINE: Duration = Duration::from_secs(60);
 const MIB: usize = 1 << 20;
 
-/// A mount of a process of its own; unmounted when it is dropped.
+/// A `meridian mount` process. The directory is unmounted when this is dropped.
 struct Mount {
     process: Child,
     directory: PathBuf,
@@ -106,7 +107,7 @@ async fn programs_use_a_bucket_like_a_disk() -> Result<()> {
         assert_eq!((known.mode() & 0o777, known.modified()?), (0o750, time));
         assert!(fs::create_dir(at.join("d")).is_err() && fs::remove_dir(at.join("d")).is_err());
 
-        // A file that is larger than the write buffer, then writes into the middle, truncated and appended to.
+        // Write a file that is larger than the write buffer. Then overwrite parts of it, truncate it and append to it.
         let mut expected = vec![0; 40 * MIB + 7];
         expected.iter_mut().enumerate().for_each(|(place, byte)| *byte = (place / 251) as u8);
         fs::write(at.join("large"), &expected)?;
@@ -125,7 +126,7 @@ async fn programs_use_a_bucket_like_a_disk() -> Result<()> {
         expected.extend_from_slice(b"the end");
         assert!(fs::read(at.join("large"))? == expected);
 
-        // Who has a file open when another one replaces it goes on with the old one.
+        // If a rename replaces an open file, the open handle still refers to the old file.
         fs::write(at.join("one"), "one")?;
         fs::write(at.join("two"), "two")?;
         let mut old = OpenOptions::new().read(true).write(true).open(at.join("two"))?;
@@ -181,7 +182,7 @@ async fn mounts_see_each_other_and_survive_their_datacenter() -> Result<()> {
     let other = Mount::start(&cluster, "shared/sub", "other", &["--datacenter", "dc-a"]).await?;
     let (first, second) = (one.directory.clone(), other.directory.clone());
     tokio::task::spawn_blocking(move || -> Result<()> {
-        // Close-to-open: what one has closed, the other sees when it opens the file.
+        // Close-to-open: after one mount has closed a file, the other sees the changes when it opens it.
         fs::create_dir(first.join("sub"))?;
         for text in ["a", "longer", ""] {
             fs::write(first.join("sub/f"), text)?;
@@ -234,8 +235,9 @@ fn memory(process: u32) -> Result<usize> {
     Ok(line.trim().trim_end_matches(" kB").parse::<usize>()? << 10)
 }
 
-/// Writes pieces of one MiB, and prints a line for each. Writers are processes of their own: if this one had their files
-/// open, starting the store would wait until they are stored, because a new process closes its copies of them.
+/// Writes pieces of one MiB, and prints a line for each. The writers are separate processes. If the test process had
+/// their files open, restarting the store would block: the new process closes its inherited descriptors, and a close
+/// waits until the file is stored.
 const WRITER: &str = "\
 import os, sys
 path, first, count = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
@@ -246,7 +248,7 @@ with open(path, 'wb', buffering=0) as file:
     os.fsync(file.fileno())
 ";
 
-/// What happened to SeaweedFS: uploads fail, programs go on writing, and the disk of the machine is full.
+/// Guards against a failure known from SeaweedFS: uploads fail, programs keep writing, and the local disk fills up.
 #[tokio::test(flavor = "multi_thread")]
 async fn writers_wait_while_the_store_is_down() -> Result<()> {
     const WRITERS: usize = 6;
@@ -283,14 +285,14 @@ async fn writers_wait_while_the_store_is_down() -> Result<()> {
         .collect();
     wait_until("the first megabytes", DEADLINE, async || written.load(Ordering::Relaxed) >= 20).await?;
     cluster.kill("dev")?;
-    // At most the buffer is filled, and one piece of each writer is on its way into it.
+    // The writers can add at most the 16 MiB of the buffer, and one piece each that is in progress.
     let last = written.load(Ordering::Relaxed) + 16 + WRITERS;
     let began = Instant::now();
     while began.elapsed() < outage {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        ensure!(written.load(Ordering::Relaxed) <= last, "writers went on without a store");
+        ensure!(written.load(Ordering::Relaxed) <= last, "writers did not block while the store was down");
         let used = memory(mount.process.id())?.saturating_sub(before);
-        // The budget, and what the allocator and the requests of the kernel take beside it.
+        // The write buffer, plus the overhead of the allocator and of pending FUSE requests.
         ensure!(used <= 64 * MIB, "the mount has taken {} MiB", used / MIB);
     }
     cluster.spawn("dev")?;
@@ -303,7 +305,7 @@ async fn writers_wait_while_the_store_is_down() -> Result<()> {
         let is_whole = stored.chunks(MIB).enumerate().all(|(piece, bytes)| {
             bytes.len() == MIB && bytes.iter().all(|byte| *byte == (writer * pieces + piece) as u8)
         });
-        ensure!(stored.len() == pieces * MIB && is_whole, "f{writer} has other bytes");
+        ensure!(stored.len() == pieces * MIB && is_whole, "f{writer} has wrong content");
     }
     check_whole_budget(&cluster, &mount).await?;
     mount.stop().await
@@ -332,11 +334,12 @@ impl Program {
     async fn run(&mut self, line: &str) -> Result<()> {
         self.begin(line).await?;
         let done = tokio::time::timeout(DEADLINE, self.done.next_line()).await;
-        done.with_context(|| format!("{line} does not end"))??.map(drop).with_context(|| format!("{line} failed"))
+        done.with_context(|| format!("{line} timed out"))??.map(drop).with_context(|| format!("{line} failed"))
     }
 }
 
-/// Both parts of a budget of 16 MiB are free: two files get one each while nothing can be stored.
+/// Checks that no part of the 16 MiB write buffer has leaked. It holds two parts, so two files must each get one while
+/// the store is frozen.
 async fn check_whole_budget(cluster: &Cluster, mount: &Mount) -> Result<()> {
     let mut program = Program::start(mount)?;
     program.run("one, other = (open(name, 'wb', 0) for name in ('one', 'other'))").await?;

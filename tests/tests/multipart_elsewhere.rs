@@ -53,11 +53,11 @@ async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable()
 
     let completed = c.call(Method::POST, &listing, &[], complete(&chosen)).await?.ok()?;
     let again = b.call(Method::POST, &listing, &[], complete(&chosen)).await?.ok()?;
-    ensure!(completed.elements("ETag") == again.elements("ETag"), "a repeated Complete has another reply");
+    ensure!(completed.elements("ETag") == again.elements("ETag"), "a repeated Complete returned another ETag");
     // The token is that of the datacenter that handled the request: the session can continue anywhere.
     let token = completed.header("x-meridian-token").context("a token")?.to_owned();
     let read = b.call(Method::GET, &path, &[("x-meridian-after", &token)], "").await?.ok()?;
-    ensure!(read.body == bodies.concat(), "{} bytes came", read.body.len());
+    ensure!(read.body == bodies.concat(), "wrong body of {} bytes", read.body.len());
 
     let aborted = begin(&a, "aborted").await?;
     let one = format!("{}?uploadId={aborted}", object_path(BUCKET, "aborted"));
@@ -78,7 +78,7 @@ async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable()
     let forged = S3::new(b.endpoint(), "dc-b", "nobody", "nothing");
     let forged = forged.call(Method::PUT, &part, &[], "x").await?;
     ensure!(forged.status == StatusCode::FORBIDDEN, "{} {}", forged.status, forged.text());
-    a.call(Method::PUT, &part, &[], "x").await?.ok().context("at its own datacenter it goes on")?;
+    a.call(Method::PUT, &part, &[], "x").await?.ok().context("upload a part in dc-a during the cut")?;
     linked.heal();
     let stored = b.call(Method::PUT, &part, &[], "y").await?.ok()?;
     let etag = stored.header("etag").context("an ETag")?.to_owned();

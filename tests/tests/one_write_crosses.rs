@@ -75,7 +75,7 @@ async fn multipart_objects_ranges_copies_and_listings_are_replicated() -> Result
     let completed = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[], body.clone()).await?.ok()?;
     assert!(completed.elements("ETag")[0].contains("-3"), "{}", completed.text());
     let again = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[], body).await?.ok()?;
-    assert_eq!(again.elements("ETag"), completed.elements("ETag"), "a repeated Complete gets the remembered response");
+    assert_eq!(again.elements("ETag"), completed.elements("ETag"), "a repeated Complete must get the same response");
 
     let whole: Bytes = parts.concat().into();
     cluster.wait_replicated("dc-b", &[])?;
@@ -140,7 +140,7 @@ async fn health_readiness_metrics_and_admin_endpoints_respond_as_documented() ->
     cluster.s3("dc-a").create_bucket("metrics").await?;
     let (status, text) = plain_get(&rest, "/metrics").await?;
     assert!(status == 200 && text.contains("meridian_requests_total{gateway=\"s3\""), "{text}");
-    assert_eq!(plain_get(&rest, "/admin/v1/status").await?.0, 403, "admin calls are signed");
+    assert_eq!(plain_get(&rest, "/admin/v1/status").await?.0, 403, "admin calls need a signature");
     assert_eq!(plain_get(&rest, "/nowhere").await?.0, 404);
     let status: serde_json::Value = serde_json::from_slice(&cluster.cli(&["status", "--json"])?.stdout)?;
     assert_eq!((status["datacenter"].as_str(), status["ready"].as_bool()), (Some("dc-a"), Some(true)));

@@ -1,5 +1,5 @@
-//! The operator's view: a status that is the same from every region, and names the late link and its lag in words,
-//! marks, figures and exit codes; and parked mirrors that continue after a retry.
+//! The operator's view. The status is the same in every datacenter, and its text, JSON and exit code show which link
+//! lags and by how much. Parked mirrors continue after a retry.
 //!
 //! Real processes, with links between them that a test slows down.
 
@@ -72,7 +72,7 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
             last = ReplicationScreen::of(cluster, asked).await.ok().filter(|screen| is_settled(screen.value()));
             last.is_some()
         };
-        wait_until(&format!("everything being everywhere, says {asked}"), CONVERGE_DEADLINE, settled).await?;
+        wait_until(&format!("full replication according to {asked}"), CONVERGE_DEADLINE, settled).await?;
         let screen = last.context("a settled screen")?;
         let rows = screen.value()["datacenters"].as_array().context("datacenters")?.clone();
         for row in &rows {
@@ -86,7 +86,7 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
         let is_zero = async || status_code(cluster, asked).await.is_ok_and(|code| code == Some(0));
         wait_until("an exit code of 0", CONVERGE_DEADLINE, is_zero).await?;
     }
-    ensure!(lines[0] == lines[1] && lines[0] == lines[2], "the regions say different things: {lines:#?}");
+    ensure!(lines[0] == lines[1] && lines[0] == lines[2], "the datacenters disagree: {lines:#?}");
     let words = [
         "cluster meridian",
         "OK: no datacenter is more than",
@@ -103,7 +103,7 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
         shown = text(cluster, "dc-c", &["replication", "status"]).await.unwrap_or_default();
         words.iter().all(|words| shown.contains(words))
     };
-    let waited = wait_until("a screen that says it all", CONVERGE_DEADLINE, all_said).await;
+    let waited = wait_until("a status with all expected lines", CONVERGE_DEADLINE, all_said).await;
     waited.with_context(|| format!("{words:?} in\n{shown}"))?;
 
     // The link to one of the three datacenters needs 20 s for these writes: only that datacenter falls behind.
@@ -122,12 +122,12 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
         is_critical
     };
     wait_until("a verdict of critical", NOTICE_DEADLINE, critical).await?;
-    ensure!(seen.iter().any(|screen| screen["verdict"] == "warn"), "it was never a warning");
+    ensure!(seen.iter().any(|screen| screen["verdict"] == "warn"), "the verdict was never warn");
     let (last, summary) = (&seen[seen.len() - 1], seen[seen.len() - 1]["summary"].as_str().unwrap_or_default());
     ensure!(summary.starts_with("DEGRADED: dc-a→dc-b is ") && summary.contains(" behind and "), "{summary}");
     ensure!(missing_bytes(last, "dc-a", "dc-b") > Some(100_000), "{last:#}");
     let settled = |screen: &&Value| missing_bytes(screen, "dc-a", "dc-c") == Some(0);
-    ensure!(seen.iter().any(|screen| settled(&screen)), "dc-c has it all: {last:#}");
+    ensure!(seen.iter().any(|screen| settled(&screen)), "dc-c never caught up: {last:#}");
     ensure!(status_code(cluster, "dc-c").await? == Some(2));
     for link in linked.all_links() {
         Direction::BOTH.into_iter().for_each(|direction| link.set_rate(direction, None));
@@ -216,12 +216,12 @@ async fn watch_refreshes_until_it_is_interrupted() -> Result<()> {
     let mut watch = command.stdin(Stdio::null()).stdout(std::fs::File::create(&drawn)?).spawn()?;
     let three =
         async || std::fs::read_to_string(&drawn).is_ok_and(|text| text.matches("\"verdict\": \"ok\"").count() >= 3);
-    let waited = wait_until("three drawings", NOTICE_DEADLINE, three).await;
+    let waited = wait_until("three refreshes", NOTICE_DEADLINE, three).await;
     let pid = Pid::from_raw(i32::try_from(watch.id())?).context("a process id is above 0")?;
     kill_process(pid, Signal::INT)?;
     let ended = watch.wait()?;
     waited?;
-    ensure!(ended.code() == Some(0), "Ctrl-C ends it with the last verdict: {ended}");
+    ensure!(ended.code() == Some(0), "after Ctrl-C, the exit code must be that of the last verdict: {ended}");
     Ok(())
 }
 

@@ -158,7 +158,7 @@ async fn signed_forms_store_their_file_with_the_given_fields() -> Result<()> {
     }
     assert_eq!(read.body, "hello");
     let (status, _) = meridian_tests::plain_get(&target.endpoint, "/forms/rich").await?;
-    assert_eq!(status, 200, "it is public");
+    assert_eq!(status, 200, "the object must be public");
 
     let to = [("key", "there"), ("success_action_redirect", "http://example.com/done?a=b")];
     let away = target.post(&to, &[], b"x").await?;

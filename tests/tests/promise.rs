@@ -88,7 +88,7 @@ async fn both_sides_of_a_partition_converge_and_list_exactly_the_lost_writes() -
         ensure!(is_ok(&second, "dc-b", "dc-c")?, "{second}");
     }
     ensure!(second.verdict() == "critical", "{second}");
-    // Both datacenters of the other side have all its writes, so it is known what the heal merges.
+    // Let dc-b and dc-c exchange all their writes first, so that the conflicts after the heal are predictable.
     replicate(cluster, "dc-b", &["dc-b", "dc-c"], &["dc-b", "dc-c"]).await?;
 
     linked.heal();
@@ -103,7 +103,7 @@ async fn both_sides_of_a_partition_converge_and_list_exactly_the_lost_writes() -
     for screen in &screens {
         for to in ["dc-b", "dc-c"] {
             let (during, after) = (second.lag("dc-a", to)?, screen.lag("dc-a", to)?);
-            ensure!(after.meta > during.meta && after.data > during.data, "dc-a→{to} did not pass: {screen}");
+            ensure!(after.meta > during.meta && after.data > during.data, "dc-a→{to} did not advance: {screen}");
         }
     }
     let losses = rivalry.losses(&ALL);
@@ -113,7 +113,7 @@ async fn both_sides_of_a_partition_converge_and_list_exactly_the_lost_writes() -
         check_conflicts(cluster, datacenter, &losses).await.with_context(|| format!("conflicts in {datacenter}"))?;
     }
     println!(
-        "cut for {cut_for:?}: {} requests of rivals ({:?} the slowest), {} beside; all was everywhere {took:?} after \
+        "cut for {cut_for:?}: {} requests of rivals (slowest {:?}), {} others; fully replicated {took:?} after \
          the heal; {} losers listed",
         rivalry.responded() - before,
         rivalry.slowest(),
@@ -149,8 +149,8 @@ async fn check_winners(cluster: &Cluster, rivalry: &Rivalry) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a datacenter lists exactly the losses that any of them saw, one by one: key, kind, bytes, and both
-/// stamps.
+/// Checks that a datacenter lists exactly the conflicts that any datacenter detected. Compares the key, the kind, the
+/// ETag and both stamps of each.
 async fn check_conflicts(cluster: &Cluster, asked: &str, losses: &[Loss]) -> Result<()> {
     let mut listed = Vec::new();
     let mut after: Option<String> = None;
@@ -190,6 +190,6 @@ async fn check_conflicts(cluster: &Cluster, asked: &str, losses: &[Loss]) -> Res
         })?;
         listed.swap_remove(place);
     }
-    ensure!(listed.is_empty(), "{} are listed and are no losers, such as {:#}", listed.len(), listed[0]);
+    ensure!(listed.is_empty(), "{} unexpected conflicts are listed, such as {:#}", listed.len(), listed[0]);
     Ok(())
 }

@@ -2,8 +2,8 @@
 //! datacenters have, without any further command. Meanwhile every status screen shows what has happened and what is at
 //! risk (`one-founding-again`, `lost-disks-hold-nothing`).
 //!
-//! Real processes. Another datacenter is down at first, so that the rebuild has to wait for it: only then is its state
-//! certain to be seen.
+//! Real processes. Another datacenter is down at first, so that the rebuild has to wait for it. Otherwise the rebuild
+//! could end before the test sees it in the status.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ async fn rebuilt(cluster: &Cluster, node: &str) -> Result<()> {
         last = json(cluster, node, &["status"]).unwrap_or_default();
         last["ready"] == true && last["rebuilds"].as_array().is_some_and(Vec::is_empty)
     };
-    wait_until(&format!("{node} being whole"), SETTLED, is_whole).await.with_context(|| format!("{last:#}"))
+    wait_until(&format!("the rebuild of {node}"), SETTLED, is_whole).await.with_context(|| format!("{last:#}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,7 +161,7 @@ async fn check_risk(cluster: &Cluster) -> Result<()> {
     let status = cluster.cli_at("dc-b", &["status"])?;
     let screen = String::from_utf8_lossy(&status.stdout);
     ensure!(!status.status.success() && screen.contains("DISKS LOST: dc-a"), "{screen}");
-    // Reads go elsewhere or are refused; nothing is reported as absent.
+    // Reads are served from other datacenters or refused. They never return 404.
     let response = cluster.s3("dc-a").call(Method::GET, &format!("/{BUCKET}/by%20dc-a/001"), &[], "").await?;
     ensure!(matches!(response.status.as_u16(), 200 | 503), "{}: {}", response.status, response.text());
     Ok(())
@@ -187,7 +187,7 @@ async fn a_lost_datacenter_waits_for_another_and_needs_none_that_was_forgotten()
     let is_waiting = async || cluster.log("dc-a").contains("start another datacenter");
     wait_until("dc-a waiting for another datacenter", SETTLED, is_waiting).await?;
     tokio::time::sleep(ALONE).await;
-    ensure!(a.put(BUCKET, "alone", "x").await.is_err(), "dc-a takes itself for new");
+    ensure!(a.put(BUCKET, "alone", "x").await.is_err(), "dc-a accepted a write as if it were new");
 
     cluster.spawn("dc-b")?;
     wait_until("dc-a serving again", SETTLED, async || a.put(BUCKET, "after", "x").await.is_ok()).await?;
@@ -234,7 +234,7 @@ async fn three_nodes_found_their_datacenter_again_only_together() -> Result<()> 
     for node in nodes {
         lose_disk(&mut cluster, node)?;
     }
-    // The disk of the third node may have survived.
+    // Two nodes must wait for the third, because they can't know whether its disk has survived.
     for node in &nodes[..2] {
         cluster.spawn(node)?;
     }

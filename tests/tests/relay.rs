@@ -1,8 +1,8 @@
 //! Two datacenters can't reach each other, and the third reaches both. It relays their logs and bytes, so that neither
 //! falls behind. Afterwards they use the direct link again.
 //!
-//! Real processes; traffic between datacenters passes through proxies. How far one destination is behind another is
-//! measured from their reports, with a bound that also holds on a busy machine; the median is printed.
+//! Real processes; traffic between datacenters passes through proxies. The test measures from the status how far the
+//! relayed destination is behind the relay, and prints the median. Its limit also holds on a busy machine.
 //! `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a median of one second.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use serde_json::Value;
 
 const BUCKET: &str = "relayed";
 const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 2, pause: Duration::from_millis(25) };
-/// How often the watermarks of both destinations are compared, at least.
+/// The minimum number of comparisons of the watermarks of both destinations.
 const SAMPLES: usize = 15;
 /// The relayed destination reaches the watermark of the relay within this time, in the median. One second is the goal
 /// on an idle machine; other tests may keep this one busy.

@@ -73,8 +73,8 @@ async fn remotely_acknowledged_writes_survive_the_loss_of_their_datacenter() -> 
     let tagged = linked.cluster.s3("dc-b").call(Method::GET, &format!("{}?tagging", path("copy")), &[], "").await?;
     ensure!(tagged.ok()?.elements("Value") == ["v"]);
 
-    // When the response arrives, the bucket has also been created or deleted in the other datacenters. This is tested
-    // because another task than that of the request does it.
+    // When the response arrives, the bucket has also been created or deleted in the other datacenters. This needs its
+    // own check, because a separate task creates and deletes buckets.
     remote(&a, Method::PUT, "/short-lived", &[], "").await?.ok()?;
     for other in ["dc-b", "dc-c"] {
         linked.cluster.s3(other).call(Method::HEAD, "/short-lived", &[], "").await?.ok().context(other)?;
@@ -133,10 +133,10 @@ async fn writes_without_remote_acknowledgement_are_kept_and_reported() -> Result
     ensure!(took >= Duration::from_secs(3) && took < Duration::from_secs(15), "it took {took:?}");
     ensure!(refused.header("retry-after").is_some() && refused.header("etag").is_some(), "{:?}", refused.headers);
     let token = refused.header("x-meridian-token").context("a token to wait with")?.to_owned();
-    ensure!(a.get(BUCKET, "cut").await?.as_deref() == Some(&b"stands"[..]), "the write did not stand");
+    ensure!(a.get(BUCKET, "cut").await?.as_deref() == Some(&b"stands"[..]), "the write was not kept");
     // A delete waits for as many datacenters as a write: only one, if the bucket's code has one remote copy.
     ensure!(remote(&a, Method::DELETE, &path, &[], "").await?.status == StatusCode::SERVICE_UNAVAILABLE);
-    ensure!(a.get(BUCKET, "cut").await?.is_none(), "the delete did not stand");
+    ensure!(a.get(BUCKET, "cut").await?.is_none(), "the delete was not kept");
     remote(&a, Method::DELETE, "/one-copy/k", &[], "").await?.ok()?;
     a.put(BUCKET, "cut", "plain writes wait for nobody").await?;
 

@@ -18,7 +18,8 @@ const BUCKET: &str = "renamed";
 /// Enough objects for renames in both directions between two partitions.
 const OBJECTS: usize = 48;
 const SIZE: usize = 50_000;
-/// Number of log entries of 2 KB. The first partition has several batches of them, and the second one waits meanwhile.
+/// Number of filler log entries of 2 KB. The first partition needs several batches to replicate them, and the log of
+/// the second partition waits meanwhile.
 const BACKLOG: usize = 8_000;
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(250_000).expect("it is not 0");
 /// Timeout that covers stable times, the longest read and reclaim, on a busy machine.
@@ -144,7 +145,7 @@ async fn renames_move_no_bytes_and_their_objects_outlive_the_old_names() -> Resu
     let written = bytes_in(cluster, "dc-a", "length")?;
     ensure!(written > all && written < all + all / 10, "{written} bytes were written for objects of {all} bytes");
     for s3 in [&a, &b] {
-        ensure!(s3.list(BUCKET, "old/").await?.len() == 1, "only the write of dc-b is left");
+        ensure!(s3.list(BUCKET, "old/").await?.len() == 1, "only the write of dc-b may keep an old name");
         for number in 0..OBJECTS {
             let found = s3.get(BUCKET, &names(number)[1]).await?;
             ensure!(found == Some(body(number)), "object {number} is damaged at {}", s3.endpoint());

@@ -36,7 +36,7 @@ async fn write(cluster: &Cluster, range: std::ops::Range<usize>) -> Result<()> {
 async fn read(cluster: &Cluster, node: &str, range: std::ops::Range<usize>) -> Result<()> {
     for index in range {
         let found = cluster.s3(node).get(BUCKET, &index.to_string()).await?;
-        ensure!(found.as_ref() == Some(&body(index)), "{node} has other bytes of {index}");
+        ensure!(found.as_ref() == Some(&body(index)), "{node} has wrong content for {index}");
     }
     Ok(())
 }
@@ -147,7 +147,7 @@ async fn a_loss(cluster: &mut Cluster) -> Result<()> {
             .map(|response| response.status)
     };
     let stalled = remote("stalled").await?;
-    ensure!(stalled == StatusCode::SERVICE_UNAVAILABLE, "nothing waits for the lost volume: {stalled}");
+    ensure!(stalled == StatusCode::SERVICE_UNAVAILABLE, "the write did not wait for the lost volume: {stalled}");
     wait_until("the loss being accepted", REPAIRED, async || {
         cluster.cli(&["node", "remove", "--lost", &lost]).is_ok_and(|output| output.status.success())
     })
@@ -155,7 +155,7 @@ async fn a_loss(cluster: &mut Cluster) -> Result<()> {
     wait_until("remote acknowledgements", REPAIRED, async || remote("again").await.is_ok_and(|s| s.is_success()))
         .await?;
     // Its sealed volumes had no other replica here: they are restored from the other datacenter.
-    wait_until("every code being satisfied", REPAIRED, async || {
+    wait_until("all replica codes being met", REPAIRED, async || {
         json(cluster, "dc-a-1", &["repair", "status"]).is_ok_and(|repair| repair["short_volumes"] == 0)
     })
     .await?;

@@ -1,5 +1,6 @@
-//! The named faults of volumes with copies on other nodes, with real processes under load. After each fault nothing
-//! acknowledged is lost, the history of every key is linearizable, and all replicas of all volumes have the same bytes.
+//! Faults of replicated volumes (kills, freezes, partitions, failing disks), with real processes under load. After each
+//! fault nothing acknowledged is lost, the history of every key is linearizable, and all replicas of all volumes have
+//! the same bytes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -133,10 +134,10 @@ async fn node_killed_during_a_seal() -> Result<()> {
     })
     .await?;
     let copy = copy.context("its volume has a second copy")?;
-    // An append to a silent copy fails, and the node that leads the volume seals it. If the copy were down, the node
-    // might be excluded before anything is appended, and the volume would stay open.
+    // Freeze the secondary, so that an append fails and the primary seals the volume. A killed secondary might be
+    // detected before any append, and the volume would stay open.
     scene.cluster.freeze(&copy)?;
-    wait_until("a seal that is held", MISSED, async || held.exists()).await.with_context(|| {
+    wait_until("the stop during a seal", MISSED, async || held.exists()).await.with_context(|| {
         format!("{copy} is frozen; {:#?}; {}", scene.states_of(sealer, sealer), scene.cluster.log(sealer))
     })?;
     scene.cluster.kill(&copy)?;
@@ -188,7 +189,7 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
         let words = ["env".to_owned(), format!("MERIDIAN_STOP_AT={place}={}", held.display())];
         cluster.set_wrapper(Some((victim.to_owned(), words.to_vec())));
         cluster.spawn(victim)?;
-        wait_until("a volume that is held", MISSED, async || held.exists()).await?;
+        wait_until("the stop during volume creation", MISSED, async || held.exists()).await?;
         cluster.set_wrapper(None);
         let mut creating = Value::Null;
         // The queried node may learn of the volume a moment later. On a busy machine the other nodes may have abandoned
@@ -209,7 +210,7 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
         println!("{place}: replicated {:?} after the kill", began.elapsed());
         ensure!(began.elapsed() < PASSED_OVER, "{place}: it held the others up for {:?}", began.elapsed());
         let found = cluster.s3("dc-b-1").get(BUCKET, place).await?;
-        ensure!(found == Some(describing_body(place, 2, 3000)), "{place}: other bytes");
+        ensure!(found == Some(describing_body(place, 2, 3000)), "{place}: wrong content");
         let is_sealed = async || {
             let all = volumes(&cluster, NODES[0]).unwrap_or_default();
             let volume = all.iter().find(|volume| volume["volume"] == creating);
@@ -334,16 +335,16 @@ async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()>
         let held = scene.states_of(asked, primary)?;
         Ok(held.into_iter().filter(|volume| volume["copies"][0]["node"] == primary).collect())
     };
-    ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "it leads a volume");
+    ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "it leads no open volume");
     parting.cut()?;
     load.acknowledged(30).await?;
     wait_until("its volumes being sealed without it", MISSED, async || {
         led(&scene, NODES[0]).is_ok_and(|led| !led.is_empty() && led.iter().all(|volume| volume["state"] == "sealed"))
     })
     .await?;
-    // Its volumes are still open, and it responds to clients, but it can reach neither the second copy nor a leader of
-    // the key's partition.
-    ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "it has heard of the seal");
+    // The isolated primary still considers its volumes open and responds to clients, but it can reach neither the
+    // second copy nor a leader of the key's partition.
+    ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "it saw the seal despite the cut");
     let refused = scene.cluster.s3(primary).put(BUCKET, "parted", describing_body("parted", 1, 3000)).await;
     ensure!(refused.is_err(), "a write was acknowledged without its second copy");
     parting.heal()?;
@@ -451,8 +452,8 @@ async fn node_without_its_volume_files() -> Result<()> {
     scene.judge(load, "wiped secondary").await
 }
 
-/// A node under strace, whose calls on the data files of its volumes fail from some moment on, and which is then
-/// restarted.
+/// Runs a node under strace, so that system calls on its volume files start to fail. Then restarts it without the
+/// fault.
 async fn a_failing_disk(
     test: &'static str,
     wrapper: impl FnOnce(Vec<std::path::PathBuf>) -> Result<Vec<String>>,
@@ -473,7 +474,7 @@ async fn a_failing_disk(
     load.acknowledged(40).await?;
     // Some of its volumes have failed by now, and are no longer written.
     let [asked, _] = others(victim);
-    wait_until("a volume of it being ended", MISSED, async || {
+    wait_until("the seal of one of its volumes", MISSED, async || {
         let Ok(held) = scene.states_of(asked, victim) else { return false };
         held.iter().any(|volume| volume["state"] == "sealed" || volume["state"] == "sealing")
     })

@@ -41,7 +41,7 @@ async fn all_nodes_live(cluster: &Cluster) -> Result<()> {
         Some(nodes.as_array()?.iter().all(|node| node["gossip"] == "live"))
     };
     let nodes = cluster.nodes();
-    wait_until("all nodes heard of", RECONCILED, async || nodes.iter().all(|node| heard(node) == Some(true))).await
+    wait_until("all nodes being live", RECONCILED, async || nodes.iter().all(|node| heard(node) == Some(true))).await
 }
 
 /// Checks that the copies of a volume, counted as `x`, `y` and `z`, are those of its replica code.
@@ -56,7 +56,7 @@ fn check_copies(volume: &Value, datacenter: &str) -> Result<()> {
     let nodes: BTreeSet<String> = here.iter().map(|copy| text(copy, "node")).collect();
     let racks: BTreeSet<String> = others.iter().map(|copy| text(copy, "rack")).collect();
     let datacenters: BTreeSet<String> = mirrors.iter().map(|copy| text(copy, "datacenter")).collect();
-    ensure!(nodes.len() == here.len() && racks.len() == others.len(), "copies share a place: {volume:#}");
+    ensure!(nodes.len() == here.len() && racks.len() == others.len(), "copies share a node or rack: {volume:#}");
     ensure!(datacenters.len() == mirrors.len(), "mirrors share a datacenter: {volume:#}");
     let counted = format!("{}{}{}", mirrors.len(), others.len(), same.len());
     ensure!(counted == text(volume, "code"), "{counted} copies: {volume:#}");
@@ -117,7 +117,7 @@ async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node() -> 
             for index in 0..3 {
                 let found = cluster.s3(node).get(&bucket(code), &format!("{index}")).await;
                 let found = found.with_context(|| format!("{code} {index} at {node}"))?;
-                ensure!(found == Some(body(code, index)), "{node} has other bytes of {code} {index}");
+                ensure!(found == Some(body(code, index)), "{node} has wrong content for {code} {index}");
             }
         }
     }
@@ -130,7 +130,7 @@ async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node() -> 
             .await
             .with_context(|| code.to_owned())?;
         }
-        ensure!(started.elapsed() < WRITES_GO_ON, "{code}: writes stood still for {:?}", started.elapsed());
+        ensure!(started.elapsed() < WRITES_GO_ON, "{code}: writes stalled for {:?}", started.elapsed());
     }
     let response = cluster.s3("dc-a-1").call(Method::PUT, "/code-001/x", &[], body("001", 0)).await?;
     ensure!(
@@ -255,7 +255,7 @@ async fn damaged_replicas_are_repaired_while_reads_use_another_one() -> Result<(
     for number in 0..20 {
         let key = format!("key-{number}");
         let found = cluster.s3("dc-a-1").get(BUCKET, &key).await.with_context(|| key.clone())?;
-        ensure!(found == Some(describing_body(&key, number, 9000)), "{key} has other bytes");
+        ensure!(found == Some(describing_body(&key, number, 9000)), "{key} has wrong content");
     }
     ensure!(replicas_become_equal(&cluster, "dc-a-2").await? > 0, "no volume has a second replica");
     Ok(())

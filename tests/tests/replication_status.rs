@@ -1,6 +1,6 @@
-//! A bucket's replication configuration reports the store's own replication: PENDING while a datacenter does not have
-//! an object, COMPLETED when all have it, REPLICA in the others. `replication status` shows what is lost with a
-//! datacenter that is destroyed directly after a write.
+//! If a bucket has a replication configuration, `x-amz-replication-status` reports the replication between datacenters:
+//! PENDING while a datacenter does not have an object, COMPLETED when all have it, REPLICA in the others. `replication
+//! status` shows what is lost with a datacenter that is destroyed directly after a write.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use bytes::Bytes;
 use http::Method;
 use meridian_tests::{Cluster, ClusterOptions, ReplicationScreen, S3, Shape, set_number, wait_until};
 
-const CONFIGURATION: &str = "<ReplicationConfiguration><Role>arn:aws:iam::admin:role/replication</Role><Rule><ID>all</ID>\
+const CONFIGURATION: &str = "<ReplicationConfiguration><Role>arn:aws:iam::admin:role/replication</Role>\
+    <Rule><ID>all</ID>\
     <Status>Enabled</Status><Priority>1</Priority><Filter><Prefix>kept/</Prefix></Filter><DeleteMarkerReplication>\
     <Status>Disabled</Status></DeleteMarkerReplication><Destination><Bucket>arn:aws:s3:::photos</Bucket></Destination>\
     </Rule></ReplicationConfiguration>";
@@ -40,7 +41,7 @@ async fn replication_status_is_pending_until_every_datacenter_has_the_object() -
     put("/photos/kept/1", "x").await?.ok()?;
     put("/photos/other", "x").await?.ok()?;
     assert_eq!(status(&a, "/photos/kept/1").await?.as_deref(), Some("PENDING"), "dc-b is down");
-    assert_eq!(status(&a, "/photos/other").await?, None, "no rule is about it");
+    assert_eq!(status(&a, "/photos/other").await?, None, "no rule matches this key");
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
     let is =
@@ -57,7 +58,7 @@ async fn replication_status_is_pending_until_every_datacenter_has_the_object() -
 async fn a_write_without_a_whole_copy_is_shown_as_lost_with_its_datacenter() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
-    // The bytes of the object take a minute.
+    // At this rate, replicating the bytes of the object takes a minute.
     set_number(&cluster, "dc-b", "replication", "rate_bytes_per_second_max", 200_000)?;
     cluster.run().await?;
     let (a, b) = (cluster.s3("dc-a"), cluster.s3("dc-b"));

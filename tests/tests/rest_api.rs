@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const METHODS: [Method; 6] = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH];
 
-/// A path with an example for each parameter, which does not exist.
+/// Fills each parameter of a path with a value that names nothing on the server.
 fn example(path: &str) -> String {
     if path.starts_with("/{") {
         return path
@@ -57,7 +57,7 @@ async fn the_openapi_document_matches_the_server() -> Result<()> {
                         ensure!(expected.contains(&status), "{what} by {who} responds {status}: {}", response.text());
                         ensure!(
                             path == "/openapi.json" || !response.text().contains("there is no such path"),
-                            "{what} by {who} is not there"
+                            "{what} by {who} is documented but has no route"
                         );
                     }
                 }

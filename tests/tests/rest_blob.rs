@@ -118,7 +118,7 @@ async fn blobs_are_written_read_and_deleted_by_every_url_form() -> Result<()> {
 async fn blobs_support_forms_fid_ranges_large_bodies_and_expiry() -> Result<()> {
     let cluster = dev(1).await?;
     let a = rest(&cluster, "dc-a");
-    // Three fids: the second and third by suffix, and none beyond the next power of two.
+    // Three fids: the second and third are the first with a suffix. Suffixes from the next power of two on are invalid.
     let assigned = a.json("/dir/assign?count=3&pretty=y").await?;
     assert_eq!(assigned["count"], 3);
     let first = assigned["fid"].as_str().context("a fid")?;
@@ -134,8 +134,9 @@ async fn blobs_support_forms_fid_ranges_large_bodies_and_expiry() -> Result<()> 
 
     // A form keeps the name and the type of its file.
     let path = assign(&a, "").await?;
-    let form = "--X\r\ncontent-disposition: form-data; name=\"note\"\r\n\r\nno file\r\n--X\r\ncontent-disposition: form-data; \
-                name=\"file\"; filename=\"a cat.png\"\r\ncontent-type: image/png\r\n\r\nnot really\r\n--X--\r\n";
+    let form = "--X\r\ncontent-disposition: form-data; name=\"note\"\r\n\r\nno file\r\n--X\r\n\
+                content-disposition: form-data; name=\"file\"; filename=\"a cat.png\"\r\n\
+                content-type: image/png\r\n\r\nnot really\r\n--X--\r\n";
     let multipart = [("content-type", "multipart/form-data; boundary=X")];
     let response = a.call(Method::POST, &path, &multipart, form).await?.ok()?;
     let stored: Value = serde_json::from_slice(&response.body)?;
@@ -328,7 +329,7 @@ async fn blobs_are_served_by_mirrors_while_their_datacenter_is_down() -> Result<
     let refused = b.signed((&keys.0, &keys.1)).call(Method::DELETE, &path, &[], Bytes::new()).await?;
     assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE, "{}", refused.text());
     let lost = format!("/{}", "257,ffffff01020304");
-    assert_eq!(status(&b, Method::GET, &lost, &[]).await?, 503, "nobody knows whether it exists");
+    assert_eq!(status(&b, Method::GET, &lost, &[]).await?, 503, "dc-b can't know whether the blob exists");
     Ok(())
 }
 
@@ -421,7 +422,7 @@ async fn images_are_resized_and_invalid_ones_rejected() -> Result<()> {
         let etag = read.header("etag").context("an ETag")?.to_owned();
         let again = [("if-none-match", etag.as_str())];
         assert_eq!(status(&a, Method::GET, &format!("{path}?{query}"), &again).await?, 304, "{query}");
-        assert_eq!(status(&a, Method::GET, &path, &again).await?, 200, "the picture itself has another tag");
+        assert_eq!(status(&a, Method::GET, &path, &again).await?, 200, "the original must have another ETag");
     }
     let text = assign(&a, "").await?;
     put(&a, &text, &[], "no picture").await?;

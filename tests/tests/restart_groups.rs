@@ -153,7 +153,8 @@ fn is_full() -> bool {
     std::env::var_os("MERIDIAN_TEST_FULL").is_some()
 }
 
-/// The remaining node is also down while the other nodes continue to write, so that only dc-b gets these writes.
+/// Freezes the surviving node while the other two continue to write, and then kills those two. Their last writes
+/// therefore survive only in dc-b.
 async fn lose_two_nodes(cluster: &mut Cluster, writes: usize) -> Result<Written> {
     let load = Load::start(cluster, &["dc-a-1", LOST[0], LOST[1]], "early");
     load.reach(writes).await?;
@@ -211,7 +212,7 @@ async fn check_what_is_left(cluster: &Cluster, written: &Written, report: &Value
         let until = row["complete_until_ms"].as_u64().context("a time")?.min(bytes_until);
         let is_there = async || s3.get(bucket, key).await.is_ok_and(|found| found == Some(body(key)));
         if *at < until {
-            wait_until(&format!("{key} of {at}, which is before {until}, being there"), READ, is_there).await?;
+            wait_until(&format!("a read of {key} (written {at}, guaranteed until {until})"), READ, is_there).await?;
         } else if !is_there().await {
             gone += 1;
         }
@@ -268,7 +269,7 @@ async fn grow_again(cluster: &mut Cluster, written: &Written) -> Result<()> {
         last = json(cluster, "dc-a-1", &["repair", "status"]).unwrap_or_default();
         last["copies"].as_array().is_some_and(Vec::is_empty) && last["short_volumes"] == 0
     };
-    wait_until("every code being satisfied", SETTLED, is_repaired).await.with_context(|| format!("{last:#}"))?;
+    wait_until("all replica codes being met", SETTLED, is_repaired).await.with_context(|| format!("{last:#}"))?;
     cluster.kill("dc-a-1")?;
     let s3 = cluster.s3(new[0]);
     let goes_on = async || s3.put(BUCKET, "without the first", "x").await.is_ok();

@@ -16,7 +16,7 @@ use meridian_tests::{
 use meridian_types::{BucketId, PartitionId, partition_of};
 
 const BUCKET: &str = "lives";
-/// More than were written in the lost period, so that the sequence numbers exceed the others' cursors.
+/// Writes after the restore. They outnumber the lost writes, so that the log grows past the others' cursors.
 const WRITES_SINCE: usize = 40;
 const FORGOTTEN: usize = 10;
 /// Too large to be stored in the log.
@@ -109,7 +109,7 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
             ensure!(found.is_some_and(|body| body.len() == 100_000 * (number + 1)), "{datacenter} has lost {number}");
         }
         ensure!(s3.get(BUCKET, "before/0").await?.is_none(), "a deleted object is back in {datacenter}");
-        ensure!(s3.list(BUCKET, "since/").await?.is_empty(), "{datacenter} has passed over what it was refused");
+        ensure!(s3.list(BUCKET, "since/").await?.is_empty(), "{datacenter} applied entries of a held stream");
     }
     b.put(BUCKET, "from-b", "still crosses").await?;
     let crosses = async || a.get(BUCKET, "from-b").await.is_ok_and(|found| found.is_some());
@@ -153,8 +153,8 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     cluster.stop("dc-a")?;
     copy(&data, &saved)?;
-    // The copy is one start old: the next start from it has the same boot counter as this one, but is a different
-    // start.
+    // The copy is only one start old. A start from it gets the same boot counter as the following start, so the counter
+    // does not reveal the rollback.
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     a.put(BUCKET, &forgotten, body("f")).await?;
@@ -177,22 +177,22 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
         response.is_ok_and(|response| response.status == 503 && response.text().contains("went back in time"))
     };
     wait_until("writes refused for the disk that went back", NOTICE_DEADLINE, is_refused).await?;
-    ensure!(a.get(BUCKET, &alone[0]).await? == Some(body("0").into()), "reads go on");
+    ensure!(a.get(BUCKET, &alone[0]).await? == Some(body("0").into()), "reads must continue");
 
     cluster.stop("dc-a")?;
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     a.put(BUCKET, "renewed", "x").await?;
     let b = cluster.s3("dc-b");
-    // Partition 1 lost nothing: its log continues at the position of dc-b, with needles at offsets where dc-b knows
-    // other ones.
+    // Partition 1 lost nothing, so its log continues from dc-b's cursor. Its new needles are at offsets where dc-b's
+    // mirror has needles of the lost history.
     let crossed = async || b.get(BUCKET, &alone[1]).await.is_ok_and(|found| found == Some(body("1").into()));
-    wait_until("a partition that forgot nothing going on", CONVERGE_DEADLINE, crossed).await?;
+    wait_until("replication of the intact partition", CONVERGE_DEADLINE, crossed).await?;
     let is_held = async || {
         let screen = ReplicationScreen::of(&cluster, "dc-b").await;
         screen.and_then(|screen| screen.lag("dc-a", "dc-b")).is_ok_and(|lag| lag.reason.contains("another history"))
     };
-    wait_until("the log with another history held", NOTICE_DEADLINE, is_held).await?;
+    wait_until("the diverged log being held", NOTICE_DEADLINE, is_held).await?;
     ensure!(b.get(BUCKET, &alone[0]).await?.is_none(), "two histories were mixed");
     ensure!(b.get(BUCKET, &forgotten).await? == Some(body("f").into()), "dc-b has lost what only it has");
     Ok(())

@@ -122,7 +122,7 @@ async fn checksums_of_parts_and_objects_are_stored_and_verified() -> Result<()> 
         let part = vec![b'1'; size];
         let response =
             a.call(Method::PUT, &format!("{path}?partNumber={number}&uploadId={upload}"), &[], part).await?.ok()?;
-        assert!(response.header("x-amz-checksum-crc32").is_some(), "an upload with an algorithm has it for each part");
+        assert!(response.header("x-amz-checksum-crc32").is_some(), "each part must have a checksum");
         let etag = response.header("etag").context("a part has an ETag")?.to_owned();
         listed.push_str(&format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"));
     }
@@ -137,7 +137,7 @@ async fn checksums_of_parts_and_objects_are_stored_and_verified() -> Result<()> 
     assert_eq!(
         again.elements("ChecksumCRC32"),
         std::slice::from_ref(&checksum),
-        "the checksum is the object's, not the document's"
+        "the checksum must be that of the object, not of the request body"
     );
     let mode = [("x-amz-checksum-mode", "ENABLED")];
     let head = a.call(Method::HEAD, &path, &mode, Bytes::new()).await?.ok()?;
@@ -154,7 +154,7 @@ async fn checksums_of_parts_and_objects_are_stored_and_verified() -> Result<()> 
     );
     for odd in ["bytes=x-", "bytes=0-1,4-5", "lines=1-2", "bytes=-"] {
         let read = get(&a, &object_path("sums", "whole"), &[("range", odd)]).await?;
-        assert_eq!((read.status.as_u16(), read.body.len()), (200, PART_SIZE + 9), "{odd} is passed over");
+        assert_eq!((read.status.as_u16(), read.body.len()), (200, PART_SIZE + 9), "{odd} must be ignored");
     }
     let part = get(&a, &format!("{path}?partNumber=2"), &mode).await?.ok()?;
     assert_eq!((part.status.as_u16(), part.body.len(), part.header("x-amz-mp-parts-count")), (206, 9, Some("2")));

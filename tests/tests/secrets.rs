@@ -43,7 +43,7 @@ async fn served(nodes: &[S3], first: usize, (method, path): (Method, &str), body
 async fn read(nodes: &[S3], first: usize, (key, expected): (&str, &Bytes)) -> Result<()> {
     let found = served(nodes, first, (Method::GET, &object_path(BUCKET, key)), &Bytes::new()).await?;
     ensure!(found.status == StatusCode::OK, "{key} was acknowledged: {} {}", found.status, found.text());
-    ensure!(found.body == *expected, "{key} has other bytes");
+    ensure!(found.body == *expected, "{key} has wrong content");
     Ok(())
 }
 
@@ -161,7 +161,7 @@ async fn store_blob(cluster: &Cluster, node: &str) -> Result<String> {
 
 async fn read_blob(cluster: &Cluster, node: &str, path: &str) -> Result<()> {
     let found = Rest::new(&cluster.rest(node)).get(path).await?.ok()?;
-    ensure!(found.body == "a blob", "{path} has other bytes");
+    ensure!(found.body == "a blob", "{path} has wrong content");
     Ok(())
 }
 
@@ -183,16 +183,16 @@ async fn every_secret_rotates_while_clients_work() -> Result<()> {
     let waiting = cluster.cli(&["secrets", "rotate", "cluster-key", "--wait", "1s"])?;
     let problem = String::from_utf8_lossy(&waiting.stderr).into_owned();
     ensure!(!waiting.status.success() && problem.contains("dc-a-3"), "{problem}");
-    ensure!(states(&listing(&cluster)?, "cluster-key") == ["used", "new"], "the new key is not used yet");
+    ensure!(states(&listing(&cluster)?, "cluster-key") == ["used", "new"], "the new key must not be in use");
     run(&cluster, &["secrets", "rotate", "cluster-key", "--without", "dc-a-3"])?;
-    ensure!(states(&listing(&cluster)?, "cluster-key") == ["accepted", "used"], "the rotation was continued");
+    ensure!(states(&listing(&cluster)?, "cluster-key") == ["accepted", "used"], "the rotation did not finish");
     run(&cluster, &["secrets", "rotate", "gossip", "--retire", "--without", "dc-a-3"])?;
     ensure!(states(&listing(&cluster)?, "gossip") == ["ended", "used"]);
     clients.go_on().await?;
     cluster.spawn("dc-a-3")?;
     cluster.wait_ready().await?;
     wait_complete(&cluster).await?;
-    wait_until("the node that was away being heard of", SETTLED, async || {
+    wait_until("the restarted node being live", SETTLED, async || {
         let status = cluster.cli_at("dc-a-1", &["status", "--json"]);
         let status = status.ok().and_then(|output| serde_json::from_slice::<Value>(&output.stdout).ok());
         let nodes = status.as_ref().and_then(|status| status["nodes"].as_array());
@@ -260,14 +260,14 @@ async fn a_datacenter_that_was_away_reads_what_was_sealed_meanwhile() -> Result<
 
     let b = cluster.s3("dc-b");
     for key in ["before", "after"] {
-        ensure!(b.get(BUCKET, key).await?.context(key)? == "text", "{key} has other bytes");
+        ensure!(b.get(BUCKET, key).await?.context(key)? == "text", "{key} has wrong content");
     }
     let user = S3::new(b.endpoint(), "dc-b", USER.0, USER.1);
     user.call(Method::GET, "/", &[], Bytes::new()).await?.ok()?;
     read_blob(&cluster, "dc-b", &blob).await?;
     let field = |name: &str| session.elements(name).pop().context("a field of the session");
     let (access_key, secret_key, token) = (field("AccessKeyId")?, field("SecretAccessKey")?, field("SessionToken")?);
-    ensure!(access_key.len() == 28, "{access_key} ends with the version of the cluster key");
+    ensure!(access_key.len() == 28, "{access_key} must end with the version of the cluster key");
     let of_session = S3::new(b.endpoint(), "dc-b", &access_key, &secret_key);
     let token = [("x-amz-security-token", token.as_str())];
     of_session.call(Method::GET, &object_path(BUCKET, "after"), &token, Bytes::new()).await?.ok()?;
@@ -298,7 +298,7 @@ async fn a_cluster_key_is_retired_when_nothing_is_sealed_under_it() -> Result<()
         let problem = String::from_utf8_lossy(&output.stderr).into_owned();
         anyhow::Ok((!output.status.success()).then_some(problem))
     };
-    let early = refusal()?.context("writes under the old key may still be running")?;
+    let early = refusal()?.context("the key was retired while writes could still use it")?;
     ensure!(early.contains("give the command again in"), "{early}");
     let names_object = async || refusal().is_ok_and(|problem| problem.is_some_and(|text| text.contains("sealed/old")));
     wait_until("the object that needs the key being named", SETTLED, names_object).await?;

@@ -33,7 +33,7 @@ async fn sessions_read_in_every_datacenter_what_they_have_seen() -> Result<()> {
         ALL.iter().try_for_each(|datacenter| set_timing(cluster, datacenter, "session_wait_ms", 30_000))
     })
     .await?;
-    // Without tokens, each read elsewhere would be too early.
+    // With this delay, a read without a token in another datacenter misses the write.
     linked.all_links().for_each(|link| link.set_delay(Direction::Backward, Duration::from_millis(60)));
     let (a, b, c) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"), linked.cluster.s3("dc-c"));
     // This includes the catalog: the bucket does not exist before its creation has arrived.
@@ -126,17 +126,17 @@ async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()
     replicate(&linked.cluster, "dc-a", &ALL, &ALL).await?;
     let path = object_path(BUCKET, "far");
     // The first of a node's two ports carries logs, the second one bytes and forwarded requests.
-    // dc-c would relay the log.
+    // The link to dc-c is cut too, because dc-c would relay the log.
     let logs = || linked.asks("dc-b", "dc-a").take(1).chain(linked.asks("dc-b", "dc-c").take(1));
     sever(logs());
     let body: Vec<u8> = (0..12_000_000u32).map(|at| (at ^ (at >> 9)) as u8).collect();
     let after = token(&call(&a, Method::PUT, &path, "", body.clone()).await?.ok()?)?;
-    ensure!(call(&b, Method::GET, &path, "", "").await?.status == StatusCode::NOT_FOUND, "it has come after all");
+    ensure!(call(&b, Method::GET, &path, "", "").await?.status == StatusCode::NOT_FOUND, "the log was not cut");
 
     let began = Instant::now();
     let read = call(&b, Method::GET, &path, &after, "").await?.ok()?;
     ensure!(began.elapsed() >= Duration::from_millis(700), "it did not wait: {:?}", began.elapsed());
-    ensure!(read.body == body, "{} bytes came", read.body.len());
+    ensure!(read.body == body, "wrong body of {} bytes", read.body.len());
     // The session continues from there.
     let next = token(&read)?;
     let head = call(&b, Method::HEAD, &path, &next, "").await?.ok()?;

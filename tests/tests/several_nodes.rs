@@ -46,7 +46,7 @@ async fn read(cluster: &Cluster, node: &str, range: impl IntoIterator<Item = usi
     let client = cluster.s3(node);
     for index in range {
         let found = client.get(BUCKET, &key(index)).await.with_context(|| format!("GET {} at {node}", key(index)))?;
-        ensure!(found.as_ref() == Some(&body(index)), "{node} has other bytes of {}", key(index));
+        ensure!(found.as_ref() == Some(&body(index)), "{node} has wrong content for {}", key(index));
     }
     Ok(())
 }
@@ -150,7 +150,7 @@ async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> 
             waited = waited.max(first_write(&cluster, node, written).await?);
             written += 12;
         }
-        assert!(waited < WRITES_GO_ON, "writes stood still for {waited:?} after {killed} was killed");
+        assert!(waited < WRITES_GO_ON, "writes stalled for {waited:?} after {killed} was killed");
         cluster.spawn(killed)?;
         cluster.wait_ready().await?;
         for node in NODES {
@@ -200,7 +200,7 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
         let is_whole = async || read(&cluster, node, 0..OBJECTS).await.is_ok();
         wait_until("every acknowledged object", SETTLED, is_whole).await?;
     }
-    // An id that the registry has forgotten would be issued again.
+    // The registry must still know every used volume. Otherwise it would issue the same id again.
     let known = volumes(&cluster, behind)?;
     let is_known = |volume: &Value| known.iter().any(|it| it["volume"] == volume["volume"]);
     let mut used = issued.iter().filter(|volume| volume["committed"].as_u64() > Some(64)); // more than a header
@@ -235,7 +235,7 @@ async fn a_frozen_node_blocks_requests_only_briefly() -> Result<()> {
     let waited = first_write(&cluster, NODES[1], 10).await?;
     read(&cluster, NODES[2], 0..22).await?;
     cluster.thaw(NODES[0])?;
-    assert!(waited < WRITES_GO_ON * 2, "writes stood still for {waited:?}");
+    assert!(waited < WRITES_GO_ON * 2, "writes stalled for {waited:?}");
     write(&cluster, &NODES, 22..40).await?;
     read(&cluster, NODES[0], 0..40).await
 }
@@ -346,7 +346,7 @@ async fn nodes_are_listed_and_marked_as_draining() -> Result<()> {
     let nodes = |node: &str| -> Result<Value> {
         Ok(serde_json::from_slice(&cluster.cli_at(node, &["node", "list", "--json"])?.stdout)?)
     };
-    wait_until("all nodes heard of", Duration::from_secs(20), async || {
+    wait_until("all nodes being live", Duration::from_secs(20), async || {
         nodes("dc-a-2").is_ok_and(|nodes| {
             nodes.as_array().is_some_and(|all| all.len() == 3 && all.iter().all(|node| node["gossip"] == "live"))
         })
@@ -387,10 +387,10 @@ async fn a_feature_is_used_once_all_nodes_understand_it_and_then_no_older_node_s
     };
     let heard =
         async || response(&cluster, NODES[0], &["node", "list", "--json"]).to_string().matches("\"live\"").count() == 3;
-    wait_until("all nodes heard of", SETTLED, heard).await?;
+    wait_until("all nodes being live", SETTLED, heard).await?;
     // A node may not respond at once on a busy machine.
     wait_until("the first feature level", SETTLED, async || level(&cluster).is_some()).await?;
-    ensure!(level(&cluster) == Some(0), "a node does not understand level 1");
+    ensure!(level(&cluster) == Some(0), "the level rose although one node supports only level 0");
 
     cluster.stop(old)?;
     std::fs::write(&path, &newest)?;
@@ -411,7 +411,7 @@ async fn a_node_waiting_for_a_quorum_can_be_stopped() -> Result<()> {
     let mut cluster = Cluster::start(options()).await?;
     cluster.kill_all()?;
     cluster.spawn("dc-a-1")?;
-    // The node opens its port before it looks for a leader, which it will not find for a quarter of an hour.
+    // The node opens its port before it looks for a leader. Without a quorum, it would wait for a quarter of an hour.
     let address = cluster.rest("dc-a-1").trim_start_matches("http://").to_owned();
     wait_until("its port", STOPPED, async || tokio::net::TcpStream::connect(&address).await.is_ok()).await?;
     let pid = cluster.pid("dc-a-1").context("its process")?;

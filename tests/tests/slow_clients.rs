@@ -165,8 +165,8 @@ async fn slow_clients_do_not_affect_others() -> Result<()> {
             resident / 1_000_000,
             socket_memory().unwrap_or_default() / 1_000_000,
         );
-        ensure!(refused.is_empty(), "{} slow clients, such as {:?}", refused.len(), refused[0]);
-        ensure!(failures.is_empty(), "{} of {} requests, such as {:?}", failures.len(), with.count(), failures[0]);
+        ensure!(refused.is_empty(), "{} slow clients failed, such as {:?}", refused.len(), refused[0]);
+        ensure!(failures.is_empty(), "{} of {} requests failed: {:?}", failures.len(), with.count(), failures[0]);
         alone.push(without.percentile(0.99));
         beside.push(with.percentile(0.99));
     }

@@ -24,7 +24,7 @@ const LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(4_000_000).expect("above 0"
 const SLOW_LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(500_000).expect("above 0");
 /// Over the slow link the copy takes about 180 s, longer than any single call.
 const COPIED: Duration = Duration::from_secs(400);
-/// A log is kept for a member that responded a moment ago, and checked again every 10 s: after this time it is trimmed.
+/// Time until the raft log is trimmed. It is kept for a member that responded recently, and this is checked every 10 s.
 const TRIMMED: Duration = Duration::from_secs(25);
 /// Maximum bytes sent until the node has caught up. A copy that restarted would exceed this.
 const BYTES_MAX: u64 = 130 << 20;
@@ -87,7 +87,7 @@ async fn a_follower_behind_a_slow_link_catches_up() -> Result<()> {
     cluster.kill(first)?;
     wait_until("a write", WRITES_GO_ON, async || put(&clients[1], OBJECTS + 1, 0).await.is_ok()).await?;
     let sent = links.delivered_bytes() - before;
-    ensure!(sent < BYTES_MAX, "{sent} bytes were sent: the copy began anew");
+    ensure!(sent < BYTES_MAX, "{sent} bytes were sent: the snapshot transfer restarted");
     // The ends of the lost node's open volumes can be read once these are sealed.
     wait_until("reads at the slow node", WRITES_GO_ON * 2, async || read(&cluster.s3(slow)).await.is_ok()).await?;
     read(&cluster.s3(slow)).await

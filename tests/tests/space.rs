@@ -14,7 +14,8 @@ use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, set_number, volumes, 
 /// data, and the control groups of both datacenters take part.
 const RETURNED: Duration = Duration::from_secs(120);
 const WRITERS: usize = 16;
-/// The most fids that are requested for one blob. The volume of a fid may become full before the blob is written.
+/// Maximum number of fids that are requested for one blob. The volume of a fid may become full before the blob is
+/// written.
 const ATTEMPTS_MAX: usize = 20;
 const BLOBS: usize = 6000;
 /// In the first half of the blobs, one in this many is kept. Volumes without such a blob become empty.

@@ -12,7 +12,7 @@ const BUCKET: &str = "graves";
 const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
 /// Timeout that covers two closed timestamps of each datacenter, their reports, and two rounds of requests for them.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
-/// Stable times of this age have not advanced for several rounds.
+/// A stable time that is this old counts as stalled: it has not advanced for several rounds.
 const STANDING_SECONDS: f64 = 12.0;
 
 /// The value of a gauge of a datacenter's node.

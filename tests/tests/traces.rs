@@ -193,15 +193,15 @@ async fn one_write_is_one_trace_across_datacenters() -> Result<()> {
         std::fs::write(path, picture(&spans))?;
     }
     let named = |name: &str| spans.iter().filter(|span| span.name == name).collect::<Vec<_>>();
-    let [request] = named("S3 request")[..] else { anyhow::bail!("one request: {spans:#?}") };
+    let [request] = named("S3 request")[..] else { anyhow::bail!("expected one request: {spans:#?}") };
     ensure!(request.parent == CLIENT_SPAN && request.datacenter == "dc-a", "{request:?}");
     ensure!(request.labels["meridian.operation"] == "PutObject", "{request:?}");
-    let [append] = named("append")[..] else { anyhow::bail!("one append: {spans:#?}") };
+    let [append] = named("append")[..] else { anyhow::bail!("expected one append: {spans:#?}") };
     let replicas = named("replica");
     ensure!(replicas.len() == 2 && replicas.iter().all(|replica| replica.parent == append.span), "{spans:#?}");
-    let [commit] = named("commit")[..] else { anyhow::bail!("one commit: {spans:#?}") };
+    let [commit] = named("commit")[..] else { anyhow::bail!("expected one commit: {spans:#?}") };
     ensure!(append.parent == request.span && commit.parent == request.span, "{spans:#?}");
-    let [entry] = named("entry arrives")[..] else { anyhow::bail!("one arrival: {spans:#?}") };
+    let [entry] = named("entry arrives")[..] else { anyhow::bail!("expected one arrival: {spans:#?}") };
     ensure!(entry.parent == commit.span && entry.datacenter == "dc-b", "{spans:#?}");
     ensure!(named("bytes arrive")[0].parent == entry.span, "{spans:#?}");
 
@@ -213,7 +213,7 @@ async fn one_write_is_one_trace_across_datacenters() -> Result<()> {
     let is_logged = async || std::fs::read_to_string(&log).is_ok_and(|text| text.contains(TRACE));
     wait_until("the access log names the trace", DEADLINE, is_logged).await?;
 
-    // Nothing else is traced: the share of requests is 0.
+    // Nothing else is traced: `sampled_percent` is 0.
     s3.put(BUCKET, "plain", "x").await?;
     let foreign = receiver.all().into_iter().find(|span| !span.trace.starts_with(&TRACE[..24]));
     ensure!(foreign.is_none(), "{foreign:?}");

@@ -20,7 +20,7 @@ const BUCKET: &str = "written";
 /// Three chunks.
 const OBJECT_SIZE: usize = 9 << 20;
 const WRITERS: u64 = 4;
-/// The shortest limit for a write: the search for unused needles follows a minute later at the latest.
+/// A short limit for the duration of a write. The search for unused needles starts at most a minute after it.
 const WRITE_MS_MAX: i64 = 8_000;
 /// Timeout of the search, on a busy machine.
 const DELETED: Duration = Duration::from_secs(240);

@@ -1,8 +1,8 @@
 //! A rolling upgrade under load: two datacenters of three nodes go from the previous release to this one, node by node.
 //!
 //! The previous release is the commit in `tests/previous-release`: the newest one that understands a lower feature
-//! level than this one. Its binary also writes the files of the cluster, as it did where it was installed. After a
-//! release, the commit of that release replaces it in the file.
+//! level than this one. Its binary also creates the files of the cluster, as in a real installation. After each
+//! release, put the commit of that release into the file.
 //!
 //! Invariants: no acknowledged object is ever missing or wrong at any node; every request is served by some node.
 
@@ -53,7 +53,7 @@ async fn served(nodes: &[S3], first: usize, method: Method, path: &str, body: &B
 async fn read(nodes: &[S3], first: usize, (key, expected): (&str, &Bytes)) -> Result<()> {
     let found = served(nodes, first, Method::GET, &object_path(BUCKET, key), &Bytes::new()).await?;
     ensure!(found.status == StatusCode::OK, "{key} was acknowledged: {} {}", found.status, found.text());
-    ensure!(found.body == *expected, "{key} has other bytes");
+    ensure!(found.body == *expected, "{key} has wrong content");
     Ok(())
 }
 
@@ -161,7 +161,7 @@ async fn upgrade(cluster: &mut Cluster, previous: &Path, before: u64) -> Result<
     restart(cluster, two, &newest).await?;
     restart(cluster, one, previous).await.context("a rollback")?;
     restart(cluster, one, &newest).await?;
-    ensure!(level(cluster, two, "feature_level") == Some(before), "{last} does not understand a higher level");
+    ensure!(level(cluster, two, "feature_level") == Some(before), "the level rose before {last} was upgraded");
     restart(cluster, last, &newest).await?;
     let is_raised = async || level(cluster, one, "feature_level") > Some(before);
     wait_until("the new feature level", SERVED, is_raised).await?;
@@ -177,7 +177,7 @@ async fn upgrade(cluster: &mut Cluster, previous: &Path, before: u64) -> Result<
 
     // The logs between datacenters use only the feature level that both understand.
     let in_logs = level(cluster, one, "log_feature_level");
-    ensure!(in_logs == Some(before), "dc-b does not understand a higher level: {in_logs:?}");
+    ensure!(in_logs == Some(before), "the log level rose before dc-b was upgraded: {in_logs:?}");
     for node in SECOND {
         restart(cluster, node, &newest).await?;
     }

@@ -74,7 +74,7 @@ async fn write(cluster: &Cluster) -> Result<BTreeMap<usize, usize>> {
                 None => sizes.remove(&number),
             };
         }
-        // Otherwise a later write may have the lower stamp.
+        // Replicate between rounds. Otherwise a later write in the other datacenter may get a lower stamp.
         replicate(cluster, "dc-a", &BOTH, &BOTH).await?;
     }
     Ok(sizes)

@@ -53,7 +53,7 @@ async fn users_are_replicated_and_deleted_in_all_datacenters() -> Result<()> {
     let denied = bob_b.call(Method::GET, "/anns-bucket/key", &[], Bytes::new()).await?;
     assert_eq!(denied.status, StatusCode::FORBIDDEN);
 
-    // A second key is valid beside the first one until it is disabled, and the user until it is deleted.
+    // A second key works until it is disabled. The first key works until the user is deleted.
     let second = cli(&cluster, &["user", "key", "create", "ann", "--json"])?;
     let (key, secret) = (second["access_key"].as_str().unwrap(), second["secret_key"].as_str().unwrap());
     cluster.wait_replicated("dc-b", &[])?;
@@ -63,7 +63,7 @@ async fn users_are_replicated_and_deleted_in_all_datacenters() -> Result<()> {
     let status = async |s3: &S3| Ok::<_, anyhow::Error>(s3.call(Method::GET, "/", &[], Bytes::new()).await?.status);
     let refused = async |s3: &S3| matches!(status(s3).await, Ok(StatusCode::FORBIDDEN));
     wait_until("the second key to stop in dc-b", Duration::from_secs(20), async || refused(&second_b).await).await?;
-    assert_eq!(status(&ann_b).await?, StatusCode::OK, "the first key still works");
+    assert_eq!(status(&ann_b).await?, StatusCode::OK, "the first key must still work");
     let shown = cli(&cluster, &["user", "show", "ann", "--json"])?;
     let keys: Vec<_> = shown["access_keys"].as_array().unwrap().iter().map(|key| key["active"].as_bool()).collect();
     assert_eq!(keys.len(), 2);

@@ -24,7 +24,7 @@ fn body(index: usize) -> Bytes {
     format!("object {index:03} ").repeat(25_000).into()
 }
 
-/// Runs `volume verify` in a datacenter. Returns whether all is intact, and the sum of a figure over the runs.
+/// Runs `volume verify` in a datacenter. Returns whether all is intact, and the command's JSON output.
 fn verify(cluster: &Cluster, node: &str, what: &str) -> Result<(bool, Value)> {
     let output = cluster.cli_at(node, &["volume", "verify", what, "--json"])?;
     let listing = serde_json::from_slice(&output.stdout);
@@ -56,7 +56,7 @@ async fn read_all(cluster: &Cluster, node: &str) -> Result<()> {
     for index in 0..OBJECTS {
         let found =
             cluster.s3(node).get(BUCKET, &index.to_string()).await.with_context(|| format!("{node} {index}"))?;
-        ensure!(found == Some(body(index)), "{node} has other bytes of {index}");
+        ensure!(found == Some(body(index)), "{node} has wrong content for {index}");
     }
     Ok(())
 }
@@ -110,8 +110,8 @@ async fn repairs(cluster: &Cluster, sealed: &[Value], open: &Value) -> Result<()
     let (damaged, repaired) = (sum(&listing, "damaged"), sum(&listing, "repaired"));
     ensure!(damaged >= 4 && repaired >= 4, "{damaged} found, {repaired} repaired: {listing:#}");
     let (is_intact, listing) = verify(cluster, "dc-b-2", "--all")?;
-    ensure!(is_intact && sum(&listing, "damaged") == 1, "the mirror: {listing:#}");
-    ensure!(cut.metadata()?.len() == length && deleted.exists(), "files are not as they were");
+    ensure!(is_intact && sum(&listing, "damaged") == 1, "expected one repaired mirror: {listing:#}");
+    ensure!(cut.metadata()?.len() == length && deleted.exists(), "the files were not restored");
     for node in ["dc-a-2", "dc-b-1"] {
         let (is_intact, listing) = verify(cluster, node, "--all")?;
         ensure!(is_intact && sum(&listing, "damaged") == 0, "damage is left: {listing:#}");
@@ -127,7 +127,7 @@ async fn repairs(cluster: &Cluster, sealed: &[Value], open: &Value) -> Result<()
     read_all(cluster, "dc-b-1").await
 }
 
-/// A needle of which no copy is intact.
+/// Damages a needle in every copy, and checks that its object is reported.
 async fn reports(cluster: &Cluster, volume: &Value) -> Result<()> {
     let copies = ["primary", "secondary", "mirror"];
     for role in copies {
@@ -142,7 +142,7 @@ async fn reports(cluster: &Cluster, volume: &Value) -> Result<()> {
         .flat_map(|node| node["damage"].as_array())
         .flatten()
         .collect();
-    ensure!(!is_intact && damage.len() == 2, "two replicas are damaged: {listing:#}");
+    ensure!(!is_intact && damage.len() == 2, "expected two damaged replicas: {listing:#}");
     let key = damage[0]["key"].as_str().with_context(|| format!("its object is not named: {listing:#}"))?;
     ensure!(
         damage.iter().all(|one| one["bucket"] == BUCKET && one["key"] == key && one["offset"] == 64),
@@ -150,9 +150,9 @@ async fn reports(cluster: &Cluster, volume: &Value) -> Result<()> {
     );
     let shown = cluster.cli_at("dc-a-2", &["repair", "status"])?;
     let text = String::from_utf8_lossy(&shown.stdout).into_owned();
-    ensure!(text.contains(&format!("{BUCKET}/{key}")), "repair status hides it: {text}");
+    ensure!(text.contains(&format!("{BUCKET}/{key}")), "repair status omits the object: {text}");
     let status = cluster.cli_at("dc-a-2", &["status"])?;
-    ensure!(status.status.code() == Some(1), "status hides it: {}", String::from_utf8_lossy(&status.stdout));
+    ensure!(status.status.code() == Some(1), "status shows no damage: {}", String::from_utf8_lossy(&status.stdout));
 
     for node in ["dc-a-1", "dc-b-1"] {
         let response = cluster.s3(node).call(Method::GET, &object_path(BUCKET, key), &[], Bytes::new()).await;
@@ -162,6 +162,6 @@ async fn reports(cluster: &Cluster, volume: &Value) -> Result<()> {
     // One intact copy is enough.
     flip(cluster, holder(volume, "mirror")?, volume, IN_FIRST_NEEDLE)?;
     let (is_intact, listing) = verify(cluster, "dc-a-1", &id)?;
-    ensure!(is_intact, "the mirror has the bytes again: {listing:#}");
+    ensure!(is_intact, "the intact mirror was not used for repair: {listing:#}");
     read_all(cluster, "dc-a-2").await
 }

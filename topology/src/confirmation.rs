@@ -2,12 +2,12 @@
 //! `intact-disks-confirm`).
 //!
 //! A disk that was replaced has forgotten the votes and log entries that others counted on. Together with the disk of a
-//! node that was down for a while it can form a majority without acknowledged writes. So a node waits until enough
-//! other disks have reported which of its boots they remember. The caller evaluates these reports, and refuses an
-//! unused disk whose node has booted before.
+//! node that was down for a while, it could form a majority that is missing acknowledged writes. So a node waits until
+//! enough other disks have reported which of its boots they remember. The caller evaluates these reports, and refuses
+//! an unused disk whose node has booted before.
 //!
-//! Invariants: an unused disk never counts towards a majority, the node's own included. Where no majority is intact,
-//! only all voters together confirm a boot: then none of them remembers anything, and the datacenter is new.
+//! Invariants: an unused disk never counts towards a majority, the node's own included. Without an intact majority, a
+//! boot needs a response from every voter. If none of them remembers anything, the datacenter is new.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,7 @@ pub fn awaited_confirmations<P: Plant>(
     if confirming.count() > boot.voters.len() / 2 || plant.has(Planted::UnconfirmedDiskVotes) {
         return BTreeSet::new();
     }
-    // The only voter of a datacenter of two can be confirmed only by the other node.
+    // A datacenter of two nodes has one voter. If its disk is unused, only the other node can confirm its boot.
     let is_only_voter = boot.voters.iter().all(|voter| *voter == boot.node);
     let others = if is_only_voter { boot.nodes } else { boot.voters };
     others.iter().copied().filter(|node| *node != boot.node && !responded.contains_key(node)).collect()
@@ -61,7 +61,7 @@ pub enum LostDisks {
     Own,
     /// No disk of the datacenter is left: it is founded again, from the data of other datacenters.
     All,
-    /// It depends on these nodes, which have not responded.
+    /// Undecided until these nodes respond.
     Unknown(BTreeSet<NodeId>),
 }
 
@@ -130,12 +130,12 @@ mod tests {
         assert_eq!(
             waits_for(UNUSED, (3, 3), &[(3, INTACT)]),
             [2],
-            "the majority that lost its disk may be nodes 1 and 2"
+            "only nodes 1 and 2 may have stored a committed entry"
         );
         assert_eq!(waits_for(UNUSED, (3, 3), &[(2, UNUSED), (3, UNUSED)]), CONFIRMED, "a new datacenter");
         assert_eq!(waits_for(UNUSED, (5, 5), &[(2, INTACT), (3, INTACT), (5, INTACT)]), CONFIRMED);
         assert_eq!(waits_for(UNUSED, (5, 5), &[(2, UNUSED), (3, INTACT), (5, INTACT)]), [4]);
         assert_eq!(waits_for(UNUSED, (1, 1), &[]), CONFIRMED);
-        assert_eq!(waits_for(UNUSED, (1, 2), &[]), [2], "node 2 has no vote and remembers");
+        assert_eq!(waits_for(UNUSED, (1, 2), &[]), [2], "node 2 has no vote, but may remember node 1");
     }
 }

@@ -11,13 +11,15 @@ pub enum PlacementError {
     Datacenters { code: ReplicaCode, owner: DatacenterId, needed: usize, has: usize },
     #[error("{code} needs a {} rack in {datacenter}; it has {}", Ordinal(*needed), Usable { has: *has, of: *of })]
     Racks { code: ReplicaCode, datacenter: DatacenterName, needed: usize, has: usize, of: usize },
-    #[error("{code} needs a {} node in {}; it has {}", Ordinal(*needed), Place { datacenter, rack }, Usable { has: *has, of: *of })]
+    #[error("{code} needs a {} node in {}; it has {}",
+        Ordinal(*needed), Place { datacenter, rack }, Usable { has: *has, of: *of })]
     Nodes { code: ReplicaCode, datacenter: DatacenterName, rack: Option<String>, needed: usize, has: usize, of: usize },
     #[error("node {node} of {datacenter} can't hold a copy: it {reason}")]
     NodeUnusable { datacenter: DatacenterName, node: NodeId, reason: &'static str },
     #[error("the set names node {0} twice")]
     NodeTwice(NodeId),
-    #[error("{code} puts {} on nodes of the primary's rack and {} in other racks, this set has {same_rack} and {other_racks}",
+    #[error("{code} puts {} on nodes of the primary's rack and {} in other racks, \
+        this set has {same_rack} and {other_racks}",
         Copies(usize::from(code.same_rack())), Copies(usize::from(code.other_racks())))]
     Letters { code: ReplicaCode, same_rack: usize, other_racks: usize },
     #[error("{code}: rack {rack} would hold two of the copies that belong in different racks")]
@@ -64,7 +66,7 @@ impl fmt::Display for Copies {
     }
 }
 
-/// How many can be used, and the total if that differs.
+/// The number of usable racks or nodes, and the total if that differs.
 struct Usable {
     has: usize,
     of: usize,

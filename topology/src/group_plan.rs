@@ -1,14 +1,14 @@
 //! How the raft groups of a datacenter change when its nodes do: a pure function from the present plan and the nodes to
 //! the next plan.
 //!
-//! Each call changes a few groups, and each of them by one node: one is added, removed or replaced, or another one
-//! leads. The caller commits the plan, has the groups follow it, and calls again. Lost nodes are replaced first, then
-//! those that leave. Then each group gets the number of replicas that the nodes allow, and the replicas and the
-//! preferred leaders are spread.
+//! Each call changes a few groups. In each group it adds, removes or replaces one node, or changes the leader. The
+//! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, then those that
+//! leave. Then each group gets the number of replicas that the nodes allow, and the replicas and the preferred leaders
+//! are spread.
 //!
 //! Invariants: a group that has lost its majority is left as it is, because raft can't change it; a step removes at
 //! most half of the replicas that hold the data; while three nodes stay, no group shrinks below three. The same plan
-//! and nodes give the same result everywhere, and repeated calls end.
+//! and nodes give the same result everywhere, and repeated calls reach a stable plan.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,7 +18,8 @@ use meridian_types::NodeId;
 
 use crate::groups::{Group, Member, PARTITION_REPLICAS_MAX, control_voters, control_voters_count, partition_groups};
 
-/// Partitions that one call changes at most: each is copied to a new node meanwhile.
+/// Maximum number of partitions that one call changes. It is limited, because each change copies a partition to a new
+/// node.
 pub const PARTITIONS_CHANGED_MAX: usize = 8;
 
 /// The members of the raft groups of a datacenter.
@@ -26,7 +27,7 @@ pub const PARTITIONS_CHANGED_MAX: usize = 8;
 pub struct GroupPlan {
     /// The voters of the control group and of the catalog. The first one should lead them.
     pub control: Vec<NodeId>,
-    /// The other nodes, which follow both without a vote.
+    /// The other nodes, which replicate both groups without a vote.
     pub learners: Vec<NodeId>,
     /// The replicas and the preferred leader of each partition, in the order of the partitions.
     pub partitions: Vec<Group>,
@@ -59,7 +60,7 @@ pub enum GroupStanding {
     Member,
     /// It is running, and its replicas move to other nodes.
     Leaving,
-    /// It does not run and will never return. A node that is not named is lost too.
+    /// It does not run and will never return. A node that is missing from the list also counts as lost.
     Lost,
 }
 
@@ -89,7 +90,7 @@ struct Planner<'n> {
     running: BTreeMap<NodeId, &'n str>,
     /// The running nodes that stay.
     members: BTreeSet<NodeId>,
-    /// The expected number of members.
+    /// The number of members once the joining nodes have joined.
     members_expected: usize,
     /// How many partitions each running node has a replica of.
     held: BTreeMap<NodeId, usize>,
@@ -126,8 +127,8 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The members in racks where a group has no replica; none if each of its replicas has a rack of its own, or if it
-    /// can't change.
+    /// The members in racks where a group has no replica. Empty if its replicas are already in different racks, or if
+    /// one of them is not on a member.
     fn uncovered(&self, replicas: &[NodeId]) -> Vec<NodeId> {
         if !self.is_whole(replicas) {
             return Vec::new();
@@ -187,8 +188,8 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The change that a group needs to have its replicas on nodes that stay: at least as many replicas as these nodes
-    /// allow, and no more than the expected members can hold.
+    /// The next change that moves a group's replicas to nodes that stay, or brings their number into `wanted`. That
+    /// range goes from what the current members allow to what the expected members allow.
     fn next_change(
         &self,
         replicas: &[NodeId],
@@ -214,7 +215,7 @@ impl<'n> Planner<'n> {
         let successor = |left_out| if is_surplus { None } else { candidate(left_out) };
         if lost.is_some() {
             let add = successor(lost);
-            // Otherwise the replacement waits for a joining node.
+            // If the replica is needed and no member can take it, wait for a joining node.
             return (is_surplus || add.is_some()).then_some(Change { remove: lost, add, urgency: Urgency::Lost });
         }
         let leaving = replicas.iter().copied().find(|node| !self.members.contains(node));
@@ -233,8 +234,8 @@ impl<'n> Planner<'n> {
             return candidate(None).map(|node| Change { remove: None, add: Some(node), urgency });
         }
         if is_surplus {
-            // Removes a replica that shares its rack, preferably from the node with the most replicas. The first one
-            // leads.
+            // Removes a replica that shares its rack, preferably from the node with the most replicas. On a tie it
+            // keeps the first replica, which is the leader.
             let others = replicas.iter().copied().enumerate();
             let surplus = others.max_by_key(|(place, node)| {
                 (racks_without(Some(*node)).contains(self.running[node]), load(*node), *place)
@@ -272,7 +273,8 @@ impl<'n> Planner<'n> {
         !changed.is_empty()
     }
 
-    /// Whether all replicas of a group are on nodes that stay. Any other group has lost their majority.
+    /// Whether all replicas of a group are on nodes that stay. Only such groups are rebalanced. The others have lost
+    /// their majority, or wait for a joining node.
     fn is_whole(&self, replicas: &[NodeId]) -> bool {
         replicas.iter().all(|node| self.members.contains(node))
     }
@@ -287,8 +289,8 @@ impl<'n> Planner<'n> {
         repeated(true) - repeated(false)
     }
 
-    /// For one partition whose replicas share a rack, moves a replica to another rack. Another partition takes the
-    /// place that becomes free, unless the nodes stay balanced without that.
+    /// For one partition whose replicas share a rack, moves a replica to another rack. If that would unbalance the
+    /// nodes, a replica of another partition moves in the opposite direction.
     fn spread_over_racks(&mut self) -> bool {
         let mut vain = BTreeSet::new();
         for partition in 0..self.plan.partitions.len() {
@@ -338,8 +340,8 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// A chain of leader changes after which one node leads one partition fewer, and a node that leads at least two
-    /// fewer leads one more. Each node in between gains one partition and gives up another.
+    /// A chain of leader changes that shifts one leadership from a busy node to a node that leads at least two
+    /// partitions fewer. Each node in between gains one partition and gives up another.
     fn shorter_lead(&self) -> Option<Vec<(usize, NodeId)>> {
         let led = self.led();
         let mut busiest: Vec<NodeId> = led.keys().copied().collect();

@@ -3,14 +3,14 @@
 //! It decides how groups are bootstrapped; the same nodes give the same groups on every node and in every datacenter
 //! that knows them, so that a peer knows which node to query.
 //!
-//! Invariants: a group names no node twice; replicas are spread so that two nodes differ by at most one, leaders
-//! likewise; consecutive members come from different racks as long as there are others.
+//! Invariants: a group names no node twice; the numbers of replicas on any two nodes differ by at most one, and so do
+//! the numbers of leaders; consecutive members come from different racks as long as there are others.
 
 use std::collections::BTreeMap;
 
 use meridian_types::NodeId;
 
-/// Most replicas of a partition.
+/// Maximum number of replicas of a partition.
 pub const PARTITION_REPLICAS_MAX: usize = 3;
 
 /// A node and its rack.
@@ -24,7 +24,7 @@ pub struct Member {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     pub replicas: Vec<NodeId>,
-    /// Bootstraps the group and leads it first.
+    /// Bootstraps the group and is its initial leader.
     pub leader: NodeId,
 }
 
@@ -40,7 +40,7 @@ pub const fn control_voters_count(nodes: usize) -> usize {
     }
 }
 
-/// The voters of the control group and of the catalog, spread over the racks; the first one leads first.
+/// The voters of the control group and of the catalog, spread over the racks; the first one is the initial leader.
 #[must_use]
 pub fn control_voters(members: &[Member]) -> Vec<NodeId> {
     let mut voters = interleaved(members);

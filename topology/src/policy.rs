@@ -24,7 +24,7 @@ pub struct Policy {
 /// The replicas of a volume in its own datacenter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalSet {
-    /// Orders the appends.
+    /// The node that decides the order of appends.
     pub primary: NodeId,
     /// First the z nodes of the primary's rack, then the y nodes of other racks.
     pub secondaries: Vec<NodeId>,
@@ -155,7 +155,8 @@ impl Policy {
         racks.filter(|candidates| !candidates.nodes.is_empty()).collect()
     }
 
-    /// The rack of the primary and its z neighbours: the one of `primary`, else the one with the most preferred node.
+    /// Selects the rack for the primary and its z neighbours. This is the rack of `primary` if given. Otherwise it is
+    /// the rack with the emptiest node among those that have enough usable nodes.
     fn select_rack<'r, 'a>(
         &self,
         place: &Datacenter,

@@ -4,7 +4,7 @@
 //! does not execute steps, and does not remember them: a step that was committed is part of the next state.
 //!
 //! Invariants:
-//! - No step reduces the number of complete replicas: a copy takes the place of another replica when it is complete,
+//! - No step reduces the number of complete replicas: a copy replaces a replica only when it is complete,
 //!   and a file is dropped when its replacement is complete (`old-mirror-counts`).
 //! - Without further faults, repeated plans end with every code met that the live nodes can meet.
 //! - The same state gives the same plan.
@@ -21,7 +21,7 @@ pub enum Standing {
     Live,
     /// The volumes whose primary it is are sealed.
     Missed,
-    /// Other nodes take over its duties for new bytes; its files are expected back.
+    /// Other nodes take over its growing mirrors and its writes. It is expected to return with its files.
     Silent,
     /// Its files are copied to other nodes.
     Gone,
@@ -64,8 +64,8 @@ pub struct RepairVolume {
 /// The progress of the mirror of another datacenter's volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MirrorStage {
-    /// The volume still grows, or its end is not here. `caught_up`: it has all that counts as durable in this
-    /// datacenter.
+    /// The volume is still open, or its last bytes have not arrived. `caught_up`: the mirror has all bytes that count
+    /// as durable in this datacenter.
     Growing { caught_up: bool },
     /// The volume is sealed, and all of it is here.
     Whole,
@@ -93,9 +93,9 @@ pub struct RunningCopy {
 pub struct ReplacedFile {
     pub volume: VolumeId,
     pub node: NodeId,
-    /// It had all of the volume.
+    /// The file contained the complete volume.
     pub whole: bool,
-    /// Its node is to delete it.
+    /// Its node has been instructed to delete it.
     pub dropped: bool,
 }
 
@@ -158,7 +158,7 @@ pub fn plan_repair_planted(plant: impl Plant, state: &RepairState, budget: Repai
     steps
 }
 
-/// Differences between nodes below this share of what the fuller one holds are left as they are.
+/// Two nodes count as balanced if they differ by at most 1/`UNEVEN_SHARE` of the bytes on the fuller one.
 const UNEVEN_SHARE: u64 = 10;
 /// How many of the fullest and of the emptiest nodes are considered for one move.
 const BALANCED_NODES_MAX: usize = 4;
@@ -228,9 +228,9 @@ impl<'a> Planner<'a> {
                 // No other node has its bytes: it waits for its node, unless that will never return
                 // (`lost-node-seals`).
                 RepairStage::Open | RepairStage::Sealing if secondaries.is_empty() => self.is_lost(*primary),
-                // No node closes it any more, and W_data is stalled.
+                // Without its primary, the volume's closed timestamp stops advancing, and W_data stalls.
                 RepairStage::Open | RepairStage::Sealing if is_missed => true,
-                // It can't be written to without another of its nodes, which may only be restarting.
+                // Writes need all secondaries. Wait until one is silent, because a missed one may only be restarting.
                 RepairStage::Open => secondaries.iter().any(|node| self.standing(*node) >= Standing::Silent),
                 RepairStage::Sealing => false,
             }
@@ -252,7 +252,7 @@ impl<'a> Planner<'a> {
         let cancelled = move |copy: &&RunningCopy| {
             let is_back = self.is_whole(copy.replaces) && !self.is_draining(copy.replaces);
             let volume = self.state.volumes.iter().find(|volume| volume.volume == copy.volume);
-            // The copy may have been begun for another reason than a silent node.
+            // A copy for balancing, or to meet the replica code, is still useful when the replaced node is live.
             let is_of_use = self.state.balances || volume.is_some_and(|volume| !self.is_met(volume));
             (is_back && !is_of_use) || self.standing(copy.to) >= Standing::Silent || self.is_lost(copy.to)
         };
@@ -273,13 +273,13 @@ impl<'a> Planner<'a> {
             let RepairMirror { volume, node: from, stage } = *mirror;
             let is_emptied = self.is_draining(from) || self.is_leaving(from);
             let is_due = match stage {
-                // New bytes wait for it.
+                // A growing mirror moves early, because new bytes can't be replicated without it.
                 MirrorStage::Growing { .. } => self.standing(from) >= Standing::Silent || is_emptied,
                 MirrorStage::Whole | MirrorStage::FetchedAgain if self.state.awaits_node => false,
                 MirrorStage::Whole | MirrorStage::FetchedAgain => self.standing(from) == Standing::Gone || is_emptied,
             };
-            // A node that has returned already has the whole mirror. A node that was never absent gave the mirror away
-            // for balancing.
+            // Move the mirror back to a node that has returned, because that node still has all of it. Do not do this
+            // during balancing: then the former node gave the mirror away on purpose.
             let is_fetched = stage == MirrorStage::FetchedAgain && !self.state.balances;
             let back = former.get(&volume).copied().filter(|_| is_fetched);
             let is_free = |node: &NodeId| *node != from && !self.is_to_be_dropped(volume, *node);
@@ -333,8 +333,8 @@ impl<'a> Planner<'a> {
                 break;
             }
             let volume = &self.state.volumes[need.index];
-            // Busy nodes are avoided only for a volume with one copy left. Otherwise each node is filled up in turn, so
-            // that nothing has to move again.
+            // Busy nodes are avoided only for a volume with one copy left. Other volumes wait for the best node, so
+            // that they need not be moved again.
             let is_busy = |node: NodeId| {
                 need.copies_left == 1 && running.get(&node).is_some_and(|count| *count >= budget.copies_per_node_max)
             };
@@ -437,8 +437,8 @@ impl<'a> Planner<'a> {
         self.is_met(&RepairVolume { replicas, ..volume.clone() })
     }
 
-    /// Moves of whole mirrors from the nodes with the most to those with the fewest. A few at a time: they are fetched
-    /// from their source again.
+    /// Moves of whole mirrors from the nodes with the most to those with the fewest. Only a few move at a time, because
+    /// each is fetched again from its source datacenter.
     fn balance_mirrors(&self, budget: RepairBudget) -> Vec<RepairStep> {
         let usable = self.state.nodes.keys().filter(|node| self.takes_copies(**node));
         let mut held: BTreeMap<NodeId, usize> = usable.map(|node| (*node, 0)).collect();
@@ -559,7 +559,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// How many replicas a code puts into the rack of the primary, and into how many other racks it puts one.
+/// The number of replicas that a code requires in the primary's rack, and the number of other racks with one replica
+/// each.
 fn wanted(code: ReplicaCode) -> (usize, usize) {
     (usize::from(code.same_rack()) + 1, usize::from(code.other_racks()))
 }

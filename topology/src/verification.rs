@@ -3,7 +3,8 @@
 //!
 //! The files are read in the order of their volumes, in rounds that never pause: a round is spread over
 //! `ROUND_PERCENT` of the period, and the next one begins when it ends. So each byte is read again within the period.
-//! The pace follows from the position alone: after a stop, or when data was added, a round catches up.
+//! The pace is computed from the round's start and progress. So a round catches up after downtime, or when data was
+//! added.
 //!
 //! Invariants: a round ends only when every file was read to its end; the same position, files and time give the same
 //! step.
@@ -81,8 +82,8 @@ impl VerifyRound {
         (done, files.iter().map(|file| file.length).sum())
     }
 
-    /// The time since which every byte was verified or written: when the previous round read the position that is read
-    /// next. Without a previous round, the start of the first round.
+    /// The time since which every byte was verified or written. This is the estimated time at which the previous round
+    /// passed the current position. Without a previous round, it is the start of the first round.
     pub fn verified_since_ms(&self, files: &[FileToVerify]) -> u64 {
         let Some((began_ms, ended_ms)) = self.last else { return self.began_ms };
         let (done, total) = self.progress(files);
@@ -155,7 +156,7 @@ mod tests {
         assert_eq!(round.next(&files, quarter, PERIOD_MS), VerifyStep::Read { volume: files[2].volume, offset: 0 });
         assert_eq!(round.progress(&files), (100, 400));
         round.position = Some((files[2].volume, 300));
-        assert!(matches!(round.next(&files, quarter, PERIOD_MS), VerifyStep::Wait { .. }), "it was read at once");
+        assert!(matches!(round.next(&files, quarter, PERIOD_MS), VerifyStep::Wait { .. }), "it must not end early");
         assert_eq!(round.next(&files, 4 * quarter, PERIOD_MS), VerifyStep::End);
         assert!(matches!(VerifyRound::new(0).next(&[], 1, PERIOD_MS), VerifyStep::Wait { .. }));
     }

@@ -27,7 +27,7 @@ pub enum Flow {
     Open,
     /// Nothing is delivered; sent bytes wait, as TCP retransmits them after a short cut.
     Held,
-    /// Sent bytes are lost, and so are ends of connections. TCP can't continue after lost bytes, so the connection
+    /// Sent bytes are lost, and so are FIN and RST. TCP can't continue after lost bytes, so the connection
     /// stays silent in that direction, even after the link is healed, until one of its ends closes it.
     Lost,
 }
@@ -86,7 +86,7 @@ impl LinkControl {
         self.link.settings.send_modify(change);
     }
 
-    /// Holds both directions.
+    /// Sets both directions to `Flow::Held`.
     pub fn cut(&self) {
         self.change(|now| Direction::BOTH.into_iter().for_each(|direction| now.way_mut(direction).flow = Flow::Held));
     }

@@ -65,7 +65,7 @@ impl<'a> Pump<'a> {
         Self { direction, settings: link.settings.subscribe(), tally: link.tally.of(direction), pacer }
     }
 
-    /// Delivers `early`, which was sent before, then everything until the sender's end.
+    /// Delivers `early`, the bytes received during the handshake, and then all others until the sender closes.
     pub async fn carry(self, early: Vec<u8>, from: ReadHalf<'_>, to: WriteHalf<'_>) -> Result<(), Broken> {
         let (sender, receiver) = mpsc::channel(PIECES_MAX);
         let taker = Taker { direction: self.direction, settings: self.settings.clone(), tally: self.tally, sender };
@@ -163,6 +163,6 @@ impl Taker<'_> {
         let due = Instant::now() + self.settings.borrow().way(self.direction).delay;
         let piece = Piece { due, content, _room: room };
         let sent = self.sender.send(piece).await;
-        assert!(sent.is_ok(), "the deliverer takes pieces to the end");
+        assert!(sent.is_ok(), "the delivering side stopped before the sender");
     }
 }

@@ -52,7 +52,7 @@ impl Line {
 }
 
 async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, work).await.expect("it ends in time")
+    tokio::time::timeout(DEADLINE, work).await.expect("timed out")
 }
 
 async fn read_bytes(stream: &mut TcpStream, length: usize) -> Vec<u8> {
@@ -210,7 +210,7 @@ async fn a_blackhole_accepts_connections_and_never_responds() {
     swallowed.write_all(b"anybody there?").await.unwrap();
     line.until(|counters| counters.forward.lost_bytes == 14).await;
     client.write_all(b"x").await.unwrap();
-    assert_eq!(read_bytes(&mut server, 1).await, b"x", "older connections go on");
+    assert_eq!(read_bytes(&mut server, 1).await, b"x", "existing connections must keep working");
     line.proxy.control().heal();
     let (_healthy, _its_server) = line.pair().await; // the next connection that the target sees
     swallowed.write_all(b"!").await.unwrap();
@@ -269,7 +269,7 @@ async fn a_cut_link_buffers_a_bounded_number_of_bytes_without_loss() {
         tokio::task::yield_now().await;
     }
     assert!(line.proxy.control().counters().forward.taken_bytes <= BUFFER_SIZE_MAX as u64);
-    assert!(!writing.is_finished(), "the sender feels the cut");
+    assert!(!writing.is_finished(), "the cut must block the sender");
     line.proxy.control().heal();
     assert!(read_bytes(&mut server, SIZE).await == noise(SIZE));
     in_time(writing).await.unwrap();

@@ -1,9 +1,9 @@
 //! Seals and opens the blocks of one chunk.
 //!
-//! The key belongs to this chunk alone, so the number of a block is a nonce that is never reused. The key is derived
-//! from the chunk's position and length, so no additional data is needed.
+//! The key belongs to this chunk alone, so the block number can serve as the nonce and is never reused. The key is
+//! derived from the chunk's position and length, so no additional authenticated data (AAD) is needed.
 //!
-//! Invariants: every byte that is returned was authenticated.
+//! Invariant: every byte that is returned was authenticated.
 
 use std::fmt;
 
@@ -46,7 +46,7 @@ impl ChunkCipher {
     /// # Panics
     /// Unless `plain` has the length that the cipher was created for.
     pub fn seal(&self, plain: &[u8]) -> Vec<u8> {
-        assert_eq!(plain.len(), self.plain_length as usize, "a chunk's length went into its key");
+        assert_eq!(plain.len(), self.plain_length as usize, "the cipher was created for another chunk length");
         let stored = stored_length(self.plain_length).expect("a chunk is far below the limit");
         let mut sealed = Vec::with_capacity(stored as usize);
         for (number, block) in plain.chunks(BLOCK_SIZE as usize).enumerate() {
@@ -131,10 +131,10 @@ mod tests {
         for bit in 0..stored.len() * 8 {
             let mut flipped = stored.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(open_all(&cipher, &flipped, 40), Err(Forged), "bit {bit} flipped unseen");
+            assert_eq!(open_all(&cipher, &flipped, 40), Err(Forged), "flipped bit {bit} was not detected");
         }
         for length in 0..stored.len() {
-            assert_eq!(open_all(&cipher, &stored[..length], 40), Err(Forged), "cut at {length} unseen");
+            assert_eq!(open_all(&cipher, &stored[..length], 40), Err(Forged), "truncation to {length} went undetected");
         }
     }
 
@@ -160,7 +160,7 @@ mod tests {
         let mut stored = cipher.seal(&plain);
         let frame = (BLOCK_SIZE + TAG_SIZE) as usize;
         let (first, second) = stored.split_at_mut(frame);
-        assert_ne!(first, second, "equal blocks look different");
+        assert_ne!(first, second, "equal blocks must encrypt differently");
         first.swap_with_slice(second);
         assert_eq!(open_all(&cipher, &stored, length), Err(Forged));
     }

@@ -21,7 +21,7 @@ const ETAG_LABEL: &[u8] = b"meridian etag 1";
 /// The position of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkPosition {
-    /// The needle that contains it; needle names are never reused.
+    /// The needle that contains it; fids are never reused.
     pub fid: Fid,
     /// The number of its part; 0 in an object without parts.
     pub part: u16,

@@ -9,9 +9,9 @@
 //! This crate generates no random bytes, stores nothing and has no master key: `meridian-object` seals data keys.
 //! docs/formats/encrypted-chunks.md describes the layout.
 //!
-//! Invariants: a nonce is used once under one key, because a needle's name is never reused and a chunk's key depends on
-//! it; bytes of another object, chunk, block or length never open; nothing is returned unless all of it is authentic;
-//! keys are wiped when they are dropped and never shown by `Debug`.
+//! Invariants: a nonce is used once under one key, because a chunk's key depends on its fid, and fids are never reused;
+//! decryption fails for bytes of another object, chunk, block or length; nothing is returned unless all of it is
+//! authentic; keys are wiped when they are dropped and never shown by `Debug`.
 
 mod chunk;
 mod data_key;

@@ -2,7 +2,8 @@
 //! 100,000 of them, and commands are applied every second.
 //!
 //! Tracking relies on `ControlState::registry_version`, which each change of such a row increments. The version in a
-//! view is compared with the recorded version. This detects a state that was replaced by a copy instead of by commands.
+//! view is compared with the recorded version. This detects a state that was replaced by a copy from another node,
+//! without applying the commands.
 //!
 //! Invariant: the changes between two versions are either known completely or reported as unknown.
 
@@ -88,8 +89,7 @@ impl Changes {
     }
 
     /// The keys of the rows that changed after version `known` and up to `now`; `None` if that is not known. Changes up
-    /// to
-    /// `known` are forgotten.
+    /// to `known` are discarded.
     pub(crate) fn between(&self, known: u64, now: u64) -> Option<BTreeSet<Vec<u8>>> {
         if known == now {
             return Some(BTreeSet::new());

@@ -25,7 +25,8 @@ use crate::records::{
 };
 use crate::{ControlError, NodeInfo};
 
-/// The lifecycle state of a node in its datacenter. It only moves forward, except that a leaving node may stay.
+/// The lifecycle state of a node in its datacenter. It only moves forward, except that `Leaving` may return to
+/// `Member`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NodeState {
     /// Added, and not started yet.
@@ -140,7 +141,7 @@ impl DatacenterMap {
     pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
         match Row::decode_any(bytes) {
             Ok(Row::Map(map)) => Ok(map),
-            Ok(_) => Err(ControlError::Damaged { reason: "a cluster map is another row".to_owned() }),
+            Ok(_) => Err(ControlError::Damaged { reason: "expected a cluster map, found another row".to_owned() }),
             Err(error) => Err(ControlError::Damaged { reason: error.to_string() }),
         }
     }
@@ -152,7 +153,7 @@ impl DatacenterMap {
     }
 }
 
-/// The maps that a node's control rows hold, also before its control group runs.
+/// Reads the cluster maps from a node's control rows. Works before the control group runs.
 ///
 /// # Errors
 /// `Damaged` when a row can't be read.
@@ -250,7 +251,7 @@ pub(crate) fn join(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId, info
     Ok(true)
 }
 
-/// Lets a node leave or stay, or removes one that is not needed any more.
+/// Marks a node as leaving, cancels that, or removes a node that is no longer needed.
 pub(crate) fn set_node_state(
     view: &mut Overlay<'_>,
     state: ControlState,

@@ -23,7 +23,7 @@ const RESPONSE_VERSION: u8 = 1;
 /// A change of the control group's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Refused unless the counter is above the registered one, or session and counter are the registered ones
+    /// Accepted if the boot counter is above the registered one, or as a retry with the same session and counter
     /// (rollback-detected).
     RegisterNode { node: NodeId, info: NodeInfo, boot_counter: u64, session: RequestId },
     /// Refused when the counter went back within one incarnation (rollback-detected).
@@ -44,23 +44,24 @@ pub enum Command {
     /// Fences the volume: no append under `epoch` is acknowledged any more (seal-keeps-acknowledged). Repeating the
     /// command with the resulting epoch changes nothing.
     BeginSeal { volume: VolumeId, epoch: Epoch },
-    /// Every complete replica of `epoch` that replied has at least `length` bytes.
+    /// Sets the final length of the volume. Every complete replica of `epoch` that replied has at least `length` bytes.
     FinishSeal { volume: VolumeId, epoch: Epoch, length: u64 },
     /// No volume is created at or below `at` any more (closed-before-watermark).
     CloseRegistry { at: Timestamp },
-    /// One node's replication progress for all sources; `partitions` is the cluster's P, `close` as in `CloseRegistry`.
-    /// A datacenter's watermark is the minimum over its nodes and partitions (closed-before-watermark).
+    /// One node's replication progress for all sources; `partitions` is the cluster's number of partitions. `close`
+    /// closes the registry like `CloseRegistry`. A datacenter's watermark is the minimum over its nodes and partitions
+    /// (closed-before-watermark).
     Report { node: NodeId, partitions: u16, reports: Vec<NodeReport>, close: Option<Timestamp> },
     /// Assigns mirrors of other datacenters' volumes to a node. A mirror that is already assigned stays on its node.
     AssignMirrors { volumes: Vec<VolumeId>, node: NodeId },
     /// Stops or resumes the placement of new volumes on a node.
     DrainNode { node: NodeId, draining: bool },
     /// The disks of this datacenter went back in time (ids-issued-once, rollback-detected). Every volume of `node` that
-    /// could accept appends is given up. Ids and keys continue far above any that may have been issued in the lost
-    /// period. Takes effect once per incarnation.
+    /// could accept appends is fenced and will be sealed. Ids and keys continue far above any that may have been issued
+    /// in the lost period. Takes effect once per incarnation.
     Renew { node: NodeId, incarnation: Incarnation },
-    /// Reassigns to `to` those of the mirrors that `from` holds, because `from` is gone. The progress of `to` then
-    /// counts from zero.
+    /// Moves the listed mirrors from the node `from`, which is gone, to `to`. Mirrors on other nodes are skipped. The
+    /// progress of `to` then counts from zero.
     MoveMirrors { volumes: Vec<VolumeId>, from: NodeId, to: NodeId },
     /// Seals a volume that is still `Creating` at the end of its header. Such a volume never accepted an append. Either
     /// not all of its nodes created their files, or the node that was to create them is gone.
@@ -93,7 +94,7 @@ pub enum Command {
     LearnMap(DatacenterMap),
     /// Adds a node to the map, under an id that was never used.
     AddNode(NodeAddresses),
-    /// Lets a node leave or stay, or removes one that nothing needs any more.
+    /// Marks a node as leaving, cancels that, or removes a node that is no longer needed.
     SetNodeState { node: NodeId, state: NodeState },
     /// Sets the voters of the raft groups; refused unless the map still has the version that the change was planned on.
     SetGroups { version: u64, groups: GroupMap },
@@ -176,7 +177,7 @@ pub enum Refusal {
     IdsExhausted,
     /// A lease of no keys or of more than `KEYS_IN_LEASE_MAX`.
     LeaseSize,
-    /// A watermark or a mirror of this datacenter itself.
+    /// The command names this datacenter as the source of a watermark or a mirror.
     OwnWatermark,
     /// More volumes in one command than `MIRRORS_IN_COMMAND_MAX`.
     TooManyMirrors,
@@ -188,7 +189,7 @@ pub enum Refusal {
     NoMap,
     /// Another node has or had this name.
     NameTaken,
-    /// Too many different times to live have volumes already, or the requested one is too long.
+    /// Volumes already exist for too many different TTLs, or the requested TTL is too long.
     TooManyTtls,
     /// All disks of this datacenter were lost, and it does not know yet which volumes existed.
     Rebuilding,

@@ -16,7 +16,7 @@ pub trait CommittedLengths: Send + Sync {
     async fn committed(&self, volume: VolumeId) -> u64;
 
     /// The length of a volume's longest mirror, in bytes; 0 for a volume without mirrors. Fails with the reason unless
-    /// every datacenter that should have a mirror responds. Otherwise bytes that only the silent datacenter has would
-    /// be lost.
+    /// every datacenter that should have a mirror responds. A silent datacenter may have the longest mirror, and
+    /// sealing below that length would lose bytes.
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, String>;
 }

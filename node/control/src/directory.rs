@@ -1,6 +1,6 @@
 //! Looks up the replicas of a volume in the control group, for `node/volume-replicas`.
 //!
-//! Invariants: results come from what this node has applied; once control is gone, nothing is known.
+//! Invariants: results come from what this node has applied; after `Control` is dropped, lookups find nothing.
 
 use std::sync::Weak;
 

@@ -14,30 +14,31 @@ pub enum ControlError {
     Unknown,
     /// rollback-detected: the node's disks were restored from an older copy.
     #[error(
-        "node {node} registered with boot counter {registered} before and now comes with {given}: its disk went back in \
+        "node {node} registered with boot counter {registered} before, but now reports {given}: its disk went back in \
          time; it must join under a new node id, and its old volumes take no further append"
     )]
     BootCounterWentBack { node: NodeId, registered: u64, given: u64 },
     /// rollback-detected, for a whole datacenter.
     #[error(
-        "datacenter {datacenter} had boot counter {registered} before and now comes with {given} in the same log incarnation"
+        "datacenter {datacenter} had boot counter {registered} before, but now reports {given} in the same log \
+         incarnation"
     )]
     PeerWentBack { datacenter: DatacenterId, registered: u64, given: u64 },
     /// ids-issued-once, rollback-detected: the volume files are ahead of the control group, so ids would be issued
     /// twice.
     #[error(
-        "volume {volume} has a file here that the control group does not account for ({reason}): its state went back in \
-         time; this node must not serve"
+        "volume {volume} has a file here that the control group does not account for ({reason}): the group's state \
+         went back in time; this node must not serve"
     )]
     RegistryWentBack { volume: VolumeId, reason: &'static str },
-    /// The code can't be met; the text says what is missing.
+    /// The replica code can't be met; the text says what is missing.
     #[error("{0}")]
     Placement(#[from] meridian_topology::PlacementError),
     #[error("no volume of code {code} is writable: {reason}")]
     NoWritableVolume { code: ReplicaCode, reason: String },
     #[error("node {node} is not registered in this datacenter")]
     NoSuchNode { node: NodeId },
-    #[error("node {node} was removed as lost: what it had is repaired from other copies, and it can't come back")]
+    #[error("node {node} was removed as lost: its data is repaired from other copies, and it can't come back")]
     NodeRemoved { node: NodeId },
     #[error("a node of this datacenter has or had the name {name}; choose another one")]
     NameTaken { name: NodeName },
@@ -51,10 +52,11 @@ pub enum ControlError {
     #[error("the clock gives no stamp: {reason}")]
     Clock { reason: String },
     #[error(
-        "volume {volume} has {length} bytes here, and {known} were committed once: its disk has lost some; it stays sealing"
+        "volume {volume} has {length} bytes here, and {known} were committed once: its disk has lost some; \
+         it stays sealing"
     )]
     LostBytes { volume: VolumeId, length: u64, known: u64 },
-    #[error("all replicas of volume {volume} are lost, and how much of it is left is not known yet: {reason}")]
+    #[error("all replicas of volume {volume} are lost, and the length of its mirrors is not known yet: {reason}")]
     Adoption { volume: VolumeId, reason: String },
     #[error("a volume file: {0}")]
     Volume(#[from] meridian_volume::VolumeError),

@@ -1,8 +1,8 @@
 //! Volumes for blobs with a time to live: they are dropped as a whole, without a delete for each blob.
 //!
-//! Such a volume accepts blobs of one time to live. Its creation fixes until when its fids are assigned, and when it
-//! expires. Once no blob can be written to it any more, its primary seals it. After its expiry the leader of the
-//! control group drops it. Other datacenters then drop their mirrors (`dropped_volumes`).
+//! Such a volume accepts blobs of one time to live. Two times are fixed at its creation: when it stops assigning fids,
+//! and when it expires. Once no blob can be written to it any more, its primary seals it. After its expiry the leader
+//! of the control group drops it. Other datacenters then drop their mirrors (`dropped_volumes`).
 //!
 //! Invariants:
 //! - No blob expires after its volume: a write that would violate this is refused (`node/object`). So this guarantee
@@ -10,7 +10,7 @@
 //! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The time comes from a
 //!   clock that is allowed to issue stamps.
 //! - Files are deleted by committed rows (`rows-delete-files`).
-//! - At most `TTLS_MAX` different times to live have volumes whose fids are being assigned.
+//! - The volumes that still assign fids have at most `TTLS_MAX` different TTLs.
 
 use std::collections::BTreeSet;
 
@@ -29,15 +29,15 @@ use crate::shell::Inner;
 use crate::space::SPACE_LEVEL;
 use crate::{Control, ControlError, VolumeRecord, VolumeState};
 
-/// Most times to live that have volumes at the same time. Each costs an open volume on every node that assigns fids.
+/// Maximum number of different TTLs in use at once. Each costs an open volume on every node that assigns fids.
 pub const TTLS_MAX: usize = 100;
 /// The longest time to live: timestamps end in 2163.
 pub const TTL_MS_MAX: u64 = 50 * 365 * 24 * 3600 * 1000;
-/// Fids of a volume are assigned for this share of the time to live of its blobs, and for at least this time. The space
+/// A volume assigns fids for its TTL divided by `ASSIGNED_SHARE`, but for at least `ASSIGNED_MS_MIN`. The space
 /// of a blob is therefore freed soon after the blob expires.
 const ASSIGNED_SHARE: u64 = 4;
 const ASSIGNED_MS_MIN: u64 = 10_000;
-/// A fid can be written for this long: as long as its token is valid, or as its blob would live.
+/// How long an assigned fid can be written: while its token is valid, but no longer than the blob's TTL.
 const WRITTEN_MS_MAX: u64 = 10 * 60 * 1000;
 /// A volume is dropped this long after its expiry: twenty times the difference of clocks that is tolerated by default.
 const DROPPED_AFTER_MS: u64 = 10_000;
@@ -229,7 +229,7 @@ mod tests {
             let expiry = VolumeExpiry::new(volume, ttl_ms, at(0));
             let last_write = expiry.assigned_until.plus_ms(ttl_ms.min(WRITTEN_MS_MAX));
             assert!(expiry.takes(ttl_ms, last_write) && !expiry.takes(ttl_ms, last_write.plus_ms(1)), "{ttl_ms}");
-            assert!(!expiry.takes(ttl_ms + 1, at(0)), "it is longer than that of the volume");
+            assert!(!expiry.takes(ttl_ms + 1, at(0)), "the blob's time to live exceeds the volume's");
         }
     }
 
@@ -263,7 +263,7 @@ mod tests {
         }
         let refused = Response::Refused(Refusal::TooManyTtls);
         assert_eq!(group.create(TTL_MS / 2, at(1000)), refused);
-        assert!(matches!(group.create(TTL_MS, at(1001)), Response::Volume(_)), "a known one");
+        assert!(matches!(group.create(TTL_MS, at(1001)), Response::Volume(_)), "a time to live in use");
         // Volumes whose fids are no longer assigned do not count towards the limit.
         assert!(matches!(group.create(TTL_MS / 2, at(TTL_MS)), Response::Volume(_)));
         assert_eq!(group.create(TTL_MS_MAX + 1, at(TTL_MS * 1000)), refused);

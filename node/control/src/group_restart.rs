@@ -25,7 +25,7 @@ use crate::proposing::unexpected_response;
 use crate::records::{Row, STATE_KEY, VOLUMES, map_key, node_key, volume_key};
 use crate::{Command, ControlError, ControlMachine, Response, VolumeRecord, VolumeState};
 
-/// Versions of the cluster map that other datacenters can't have received from the lost nodes.
+/// How far the version of the cluster map jumps, to exceed any version that the lost nodes sent to other datacenters.
 pub const MAP_VERSIONS_SKIPPED: u64 = 1 << 20;
 
 /// The surviving node, and what is known of its datacenter.
@@ -164,8 +164,8 @@ impl GroupRestart<'_> {
         Ok(registered)
     }
 
-    /// Lost nodes as placeholders for the other replicas that a code requires. Repair moves these replicas to new
-    /// nodes.
+    /// Returns lost nodes as placeholders for the other replicas that a code requires. Repair moves these replicas to
+    /// new nodes.
     fn secondaries(&self, view: &Overlay<'_>, code: ReplicaCode) -> Result<Vec<NodeId>, ControlError> {
         let copies = usize::from(code.other_racks()) + usize::from(code.same_rack());
         let others = self.map(view)?.nodes.into_iter().map(|node| node.id).filter(|node| *node != self.node);
@@ -285,6 +285,6 @@ mod tests {
         let record = after.volume(created_meanwhile.volume).unwrap();
         assert_eq!((record.state, record.sealed_length), (VolumeState::Sealed, Some(5000)));
         assert_eq!((record.primary, &record.secondaries[..]), (NodeId(1), &[NodeId(2)][..]));
-        assert_eq!(after.volume(known.id).unwrap().sealed_length, None, "its own file decides");
+        assert_eq!(after.volume(known.id).unwrap().sealed_length, None, "the local file determines the length");
     }
 }

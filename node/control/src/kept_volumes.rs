@@ -1,8 +1,8 @@
 //! The mirrors that other datacenters hold of this one's volumes. When the record of such a volume is lost, the volume
 //! is registered again, sealed at the end of its longest mirror (`one-adopter`). Pure.
 //!
-//! Invariants: no byte that a mirror has is left out; the epoch is above all that the mirrors know, so that no lost
-//! primary could append (seal-keeps-acknowledged).
+//! Invariants: no byte that a mirror has is left out; the new epoch is above the epoch of every mirror, so that a lost
+//! primary can't append (seal-keeps-acknowledged).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! The control group of a datacenter: node and volume registries, leases, watermark reports.
 //!
-//! What it is for: the few facts of a datacenter that must be agreed before any node acts on them. What it does not do:
+//! What it is for: the few facts of a datacenter that need consensus before any node acts on them. What it does not do:
 //! carry object metadata (`meta`), bytes (`volume`), or liveness (gossip advises; only this group decides).
 //!
 //! Invariants: a volume accepts no append before its registration is committed (closed-before-watermark); volume ids

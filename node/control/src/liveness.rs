@@ -1,4 +1,4 @@
-//! What gossip advises about the nodes of the datacenter (only the control group decides).
+//! What gossip reports about the nodes of the datacenter. It is advisory: only the control group makes decisions.
 
 use std::fmt;
 use std::sync::Arc;

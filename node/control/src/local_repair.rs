@@ -64,7 +64,7 @@ impl LocalRepair {
         }
         let registry = inner.registry();
         if let Err(error) = self.delete_dropped(inner, replicas, &registry).await {
-            tracing::warn!(%error, "files that were dropped here are not deleted yet");
+            tracing::warn!(%error, "could not delete the files of dropped volumes; will retry");
         }
         let node = inner.proposing.node;
         let is_short = |volume: VolumeId| !replicas.state(volume).is_some_and(|status| status.sealed);
@@ -143,7 +143,8 @@ async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, h
         replicas.copy_here(volume).await.map_err(replica_error)?;
         if let Some(holders) = holders {
             proposing.propose(Command::FinishCopy { volume, to: proposing.node }).await?;
-            // A node that did not know of this replica yet sent its deletes only to the other replicas.
+            // Fetch the deletes that were missed. Nodes that did not know this replica yet sent them only to the
+            // others.
             replicas.take_deletes(volume, &holders).await;
         }
         Ok(())

@@ -285,7 +285,7 @@ impl ControlMachine {
                 continue; // the first assignment stays
             }
             put(view, Row::Mirror(MirrorRecord { volume, node }));
-            // closed-before-watermark: from now on the node counts for the source, from zero.
+            // closed-before-watermark: from now on this node's progress bounds W_data of the source. It starts at zero.
             let source = volume.datacenter();
             if Row::read(view, &progress_key(source, node))?.is_none() {
                 put(
@@ -315,8 +315,8 @@ impl ControlMachine {
         let Command::CreateVolume { code, primary, secondaries, mirrors, created } = command else {
             unreachable!("matched by the caller")
         };
-        // closed-before-watermark: an earlier statement about "all volumes that hold anything at or below T" must stay
-        // true.
+        // closed-before-watermark: peers rely on the list of volumes being complete up to the closed timestamp, so no
+        // volume may be created at or below it.
         if created <= state.registry_closed {
             return Err(Refusal::Restamp { above: state.registry_closed }.into());
         }
@@ -393,7 +393,7 @@ pub(crate) fn put(view: &mut Overlay<'_>, row: Row) {
     view.put(row.key(), row.encode());
 }
 
-/// Notifies the watchers of the registry that it has changed.
+/// Writes the state with an incremented `registry_version`, which notifies the watchers of the registry.
 pub(crate) fn put_state(view: &mut Overlay<'_>, mut state: ControlState) {
     state.registry_version += 1;
     put(view, Row::State(state));

@@ -3,7 +3,7 @@
 //! The leader commits the first map from the configuration, the members of the raft groups as they are planned, and the
 //! removal of nodes that are no longer needed. `cluster_map` defines the effect of each change on the map.
 //!
-//! Invariants: nothing of the map is written before all nodes understand it; voters are planned only from nodes that
+//! Invariants: no map is written before all nodes support `MAP_LEVEL`; voters are planned only from nodes that
 //! have joined and are not leaving.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ impl Control {
         self.inner.proposing.is_led()
     }
 
-    /// The maps, as this node has applied them, that are newer than the `known` versions.
+    /// The locally applied maps that are newer than the `known` versions.
     pub fn newer_maps(&self, known: impl Fn(DatacenterId) -> u64) -> Vec<DatacenterMap> {
         let registry = self.inner.registry();
         registry.maps.values().filter(|map| map.version > known(map.datacenter)).cloned().collect()
@@ -37,7 +37,7 @@ impl Control {
         self.inner.registry().state_of(self.inner.config.datacenter, node)
     }
 
-    /// The map of this datacenter; `None` while not all of its nodes understand it.
+    /// The map of this datacenter; `None` until all its nodes support cluster maps.
     pub fn map(&self) -> Option<DatacenterMap> {
         self.inner.registry().maps.get(&self.inner.config.datacenter).cloned()
     }
@@ -130,7 +130,7 @@ impl Inner {
         if registry.feature_level >= MAP_LEVEL && registry.maps.contains_key(&self.config.datacenter) {
             return Ok(());
         }
-        let reason = "all nodes of the datacenter must be running, and of this version; remove a lost node first";
+        let reason = "all nodes of the datacenter must be running this version; remove a lost node first";
         Err(ControlError::Unavailable { reason: reason.to_owned() })
     }
 
@@ -154,7 +154,7 @@ pub struct GroupWork {
     pub current: GroupPlan,
     /// `None`: nothing is to change.
     pub next: Option<GroupPlan>,
-    /// The present plan names a node that is gone, so that the groups may never reach it.
+    /// The current plan has a lost node as a voter, so the groups may never complete that plan.
     pub names_lost: bool,
     /// Some leaving or lost node can be removed once the groups have their planned members.
     pub has_done: bool,
@@ -200,7 +200,7 @@ impl Control {
     /// # Errors
     /// As any command. The change is then planned again.
     pub async fn set_groups(&self, version: u64, plan: GroupPlan) -> Result<(), ControlError> {
-        tracing::info!(voters = ?plan.control, "the raft groups get other members");
+        tracing::info!(voters = ?plan.control, "changing the members of the raft groups");
         self.inner.commit_repair(Command::SetGroups { version, groups: plan.into() }).await
     }
 
@@ -213,7 +213,7 @@ impl Control {
         let registry = self.inner.registry();
         let Some(map) = registry.maps.get(&self.inner.config.datacenter) else { return Ok(()) };
         for node in map.nodes.iter().filter(|node| is_done(&registry, map, node)) {
-            tracing::info!(node = %node.addresses.info.name, "nothing needs this node any more; it is removed");
+            tracing::info!(node = %node.addresses.info.name, "removing a node that is no longer needed");
             self.inner.commit_repair(Command::SetNodeState { node: node.id, state: NodeState::Removed }).await?;
         }
         Ok(())

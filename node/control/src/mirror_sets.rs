@@ -4,8 +4,8 @@
 //!
 //! This module fetches nothing. The datacenters see in the list of volumes what they have to mirror.
 //!
-//! Invariants: a mirror in a present member is never taken away; a datacenter that leaves has as many mirrors of each
-//! of its volumes as there were copies, and at least two, if there are enough datacenters; a new mirror counts from
+//! Invariants: a mirror in a present member is never taken away; when this datacenter leaves, each of its volumes gets
+//! one more mirror than its code requires, and at least two, if there are enough datacenters; a new mirror counts from
 //! zero for W_data (closed-before-watermark).
 
 use std::collections::BTreeSet;
@@ -41,7 +41,8 @@ impl KnownDatacenters {
         let mut mirrors: BTreeSet<DatacenterId> =
             record.mirrors.iter().copied().filter(|mirror| others.contains(mirror)).collect();
         let copied_to = usize::from(record.code.other_datacenters());
-        // The copy in the leaving datacenter is replaced too, and a single mirror is on only one disk.
+        // One more mirror replaces the copy in the leaving datacenter. Keep at least two, because each mirror is on
+        // only one disk.
         let wanted = if self.is_leaving { (copied_to + 1).max(MIRRORS_LEFT_MIN) } else { copied_to };
         let first = record.id.get() as usize % others.len().max(1);
         for other in others.iter().cycle().skip(first).take(others.len()) {
@@ -135,7 +136,7 @@ mod tests {
         let possible = |known: &KnownDatacenters, code: &str| known.possible(code.parse().unwrap()).to_string();
         assert_eq!(possible(&known(&[1, 2, 3], 0, false), "200"), "200");
         assert_eq!(possible(&known(&[1, 2], 1, false), "201"), "101");
-        assert_eq!(possible(&known(&[1, 2], 1, false), "300"), "300", "it never fitted");
+        assert_eq!(possible(&known(&[1, 2], 1, false), "300"), "300", "there were never enough datacenters");
         assert_eq!(possible(&known(&[1, 2], 0, false), "200"), "200");
     }
 

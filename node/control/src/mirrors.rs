@@ -1,4 +1,4 @@
-//! Which node holds the mirror of each volume of another datacenter, and what a move of one does to the watermarks.
+//! Which node holds the mirror of each volume of another datacenter, and how moving a mirror affects the watermarks.
 //!
 //! Which mirrors move is the repair planner's decision (`meridian_topology::plan_repair`). The new holder fetches the
 //! bytes from their source.
@@ -34,7 +34,7 @@ pub(crate) fn move_mirrors(
     volumes: Vec<VolumeId>,
     (from, to): (NodeId, NodeId),
 ) -> Result<Response, Failure> {
-    // An older node that applies this command writes no such rows.
+    // Older releases write no `ReplacedFile` rows for this command, so write them only from `REPAIR_LEVEL` on.
     let is_level_in_force = matches!(
         Row::read(view, FEATURE_LEVEL_KEY)?,
         Some(Row::FeatureLevel(level)) if level >= REPAIR_LEVEL

@@ -22,7 +22,7 @@ pub(crate) struct MissingNodes {
     since: BTreeMap<NodeId, Instant>,
     /// Since when no node has been missing.
     complete_since: Option<Instant>,
-    /// Since when a node that was added has not started.
+    /// Since when an added node has been waiting for its first start.
     joining_since: Option<Instant>,
 }
 
@@ -85,7 +85,7 @@ mod tests {
         };
         assert!(!listen(&mut missing, false, 0), "this node has only just started");
         assert!(!listen(&mut missing, false, 9));
-        assert!(listen(&mut missing, false, 10), "a node that never comes is missed as well");
+        assert!(listen(&mut missing, false, 10), "a node that was never seen also counts as missing");
         assert!(!listen(&mut missing, true, 11));
         assert!(listen(&mut missing, false, 12));
         let minute = Duration::from_secs(60);

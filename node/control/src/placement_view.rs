@@ -22,10 +22,10 @@ use crate::expiring_volumes::VolumeClass;
 use crate::registry::Registry;
 use crate::{Liveness, VolumeRecord, VolumeState};
 
-/// How long a node that failed an append or a creation is avoided. After that time gossip has noticed a failure.
+/// How long a node that failed an append or a creation is avoided. By then gossip has detected the failure if the node
+/// is down.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
-/// The free space that a node needs to get a replica, in bytes. The space that a volume needs later is shared with
-/// other volumes.
+/// The free space that a node needs to get a replica, in bytes. No space is reserved for the growth of a volume.
 pub const PLACEMENT_FREE_BYTES_MIN: u64 = DISK_RESERVE_BYTES + (64 << 20);
 /// Differences of free space below this are noise: nodes on one disk, reports of different moments.
 const FREE_BYTES_STEP: u64 = 256 << 20;
@@ -65,7 +65,7 @@ impl PlacementView {
         *self.datacenters.write() = Arc::new(known);
     }
 
-    /// The class in whose volumes the bytes of `class` are stored now.
+    /// The class to use for `class` now. Its code may have fewer mirrors while a datacenter is gone.
     pub(crate) fn possible(&self, class: VolumeClass) -> VolumeClass {
         VolumeClass { code: self.datacenters.read().possible(class.code), ..class }
     }
@@ -97,7 +97,7 @@ impl PlacementView {
         self.liveness.free_bytes(node).is_none_or(|free| free >= PLACEMENT_FREE_BYTES_MIN)
     }
 
-    /// The nodes that are avoided because their disks are full, as the end of a sentence.
+    /// The nodes that are avoided because their disks are full, as a suffix for an error message.
     pub(crate) fn reported_full(&self, registry: &Registry) -> String {
         let full = registry.nodes.iter().filter(|node| !self.has_room(node.id));
         full.map(|node| format!("; the disk of {} is nearly full", node.info.name)).collect()
@@ -114,7 +114,7 @@ impl PlacementView {
         record.replicas().all(|node| self.is_usable(node))
     }
 
-    /// The replicas of a new volume: around this node where the code allows it, else around another one.
+    /// Selects the replicas of a new volume. This node is the primary if the code allows it.
     ///
     /// # Errors
     /// What is missing for the code.
@@ -136,7 +136,7 @@ impl PlacementView {
         around_this.or_else(|_| policy.select_local(&tree, self.datacenter.0, None))
     }
 
-    /// The replicas of many volumes that are placed at once, around each usable node in turn.
+    /// Selects the replicas of many volumes at once. The usable nodes take turns as the primary.
     ///
     /// # Errors
     /// What is missing for the first code that can't be met.

@@ -114,8 +114,8 @@ impl Proposing {
         }
     }
 
-    /// Proposes the command that `command` returns for a new stamp, and again with a later one while the registry is
-    /// closed above it.
+    /// Builds a command with a new stamp and proposes it. Retries with a later stamp if the registry is already closed
+    /// at that time.
     pub(crate) async fn propose_stamped(
         &self,
         command: impl Fn(Timestamp) -> Command,
@@ -139,7 +139,7 @@ impl Proposing {
         match tokio::time::timeout(self.wait, self.clock.next_waiting()).await {
             Ok(Ok(stamp)) => Ok(stamp),
             Ok(Err(error)) => Err(ControlError::Clock { reason: error.to_string() }),
-            Err(_) => Err(ControlError::Clock { reason: "it waits for too long".to_owned() }),
+            Err(_) => Err(ControlError::Clock { reason: "the wait for a stamp took too long".to_owned() }),
         }
     }
 
@@ -157,12 +157,12 @@ impl Proposing {
         match waited {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ControlError::Stopped),
-            Err(_) => Err(ControlError::Unavailable { reason: "it had no leader in time".to_owned() }),
+            Err(_) => Err(ControlError::Unavailable { reason: "no leader was elected in time".to_owned() }),
         }
     }
 }
 
-/// A response that the command can't have.
+/// Converts a response that the caller did not expect into an error.
 pub(crate) fn unexpected_response(response: Response) -> ControlError {
     match response {
         Response::Refused(Refusal::IdsExhausted) => ControlError::IdsExhausted,

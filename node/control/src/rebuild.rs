@@ -1,5 +1,5 @@
 //! What the control group records when a datacenter is founded again after all of its disks were lost: which ids it
-//! must not issue, and the volumes of which other datacenters have mirrors.
+//! must not issue, and which of its volumes other datacenters mirror.
 //!
 //! No local state records what was issued before. So needle keys begin above any that an earlier incarnation can have
 //! reached, and no volume is created until all other datacenters have listed their mirrors.
@@ -22,7 +22,7 @@ use crate::{Control, ControlError, VolumeRecord, VolumeState};
 /// The progress of a datacenter that was founded again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RebuildStage {
-    /// The volumes of which others have mirrors are not registered yet, and no volume is created.
+    /// The volumes that other datacenters mirror are not registered yet, and no volume is created.
     Volumes,
     /// Rows and bytes are copied from other datacenters.
     Copying,
@@ -40,7 +40,7 @@ pub struct RebuildRecord {
     pub stage: RebuildStage,
 }
 
-/// Why the ids of a datacenter skip a range at a start, with the incarnation that its logs continue under.
+/// Why a starting datacenter must skip a range of ids. Each variant holds the new incarnation of its logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewal {
     /// The disk of its only node went back in time.
@@ -74,7 +74,7 @@ pub(crate) fn found_again(
     if incarnation <= state.renewed {
         return Ok(Response::Renewed);
     }
-    // Each earlier incarnation skipped this range once, and issued less than the size of the range.
+    // Each earlier incarnation skipped one range of ids and issued less than one more. Start above all of them.
     let skipped = incarnation.0.checked_add(1).ok_or(Refusal::IdsExhausted)?;
     let volume = VOLUMES_SKIPPED.checked_mul(skipped).filter(|next| *next <= VolumeId::COUNTER_MAX);
     let key = KEYS_SKIPPED.checked_mul(u64::from(skipped));
@@ -113,7 +113,7 @@ pub(crate) fn adopt(
         }
     }
     for record in volumes {
-        // Later volumes may have been created that have no mirror yet.
+        // Skip further ids: newer volumes may have existed that had no mirror yet.
         let next = record.id.counter().saturating_add(1 + VOLUMES_SKIPPED).min(VolumeId::COUNTER_MAX);
         state.next_volume = state.next_volume.max(next);
         if Row::read(view, &volume_key(record.id))?.is_none() {
@@ -163,7 +163,7 @@ impl Control {
         self.inner.registry().rebuild
     }
 
-    /// Registers the volumes of which other datacenters have mirrors, distributed over the nodes. The nodes fetch the
+    /// Registers the volumes that other datacenters mirror, and distributes them over the nodes. The nodes fetch the
     /// bytes from the mirrors. Call this with the mirrors of all other datacenters, before `advance_rebuild`.
     ///
     /// # Errors
@@ -240,7 +240,7 @@ mod tests {
     fn no_id_of_an_earlier_life_is_issued_again() {
         let (first, second) = (founded_again(1), founded_again(2));
         let state = |kv: &MemoryKv| Registry::load(kv).unwrap().state;
-        assert!(state(&second).next_key >= state(&first).next_key + KEYS_SKIPPED, "each life has its own range");
+        assert!(state(&second).next_key >= state(&first).next_key + KEYS_SKIPPED, "incarnations share a range");
         assert!(state(&second).next_volume >= state(&first).next_volume + VOLUMES_SKIPPED);
 
         let mut kv = first;

@@ -11,7 +11,7 @@
 //! p  datacenter (u8), node id (u32 BE)   a node of a peer datacenter
 //! f                     the feature level in force
 //! c  volume id (u32 BE) a copy of a volume that is being made
-//! d  node id (u32 BE), volume id (u32 BE)   a file there that another node's replaces
+//! d  node id (u32 BE), volume id (u32 BE)   a file that was replaced by one on another node
 //! l  node id (u32 BE)   a node that will never return
 //! q                     the settings of repair
 //! e  volume id (u32 BE) a sealed volume that is empty on some of its nodes
@@ -82,8 +82,8 @@ pub struct PeerRecord {
 }
 
 impl PeerRecord {
-    /// Whether `said`, which comes later, shows a disk that went back (rollback-detected). A datacenter signals with a
-    /// new incarnation of its log that it knows of the rollback.
+    /// Whether the later report `said` shows that the peer's disk went back in time (rollback-detected). A higher
+    /// incarnation is accepted, because it means that the peer has handled the rollback.
     pub fn went_back(&self, said: &PeerRecord) -> bool {
         let is_twin = said.boot_counter == self.boot_counter && said.session != self.session;
         let is_earlier = said.boot_counter < self.boot_counter;
@@ -94,7 +94,7 @@ impl PeerRecord {
 /// The lifecycle state of a volume. A volume accepts appends only while it is `Open`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum VolumeState {
-    /// Registered; its files are being created. A missing file may be created, and only in this state.
+    /// Registered; its files are being created. Only in this state may a missing file be created.
     Creating,
     Open,
     /// The epoch is raised; no replica has reported a length yet (seal-keeps-acknowledged).
@@ -206,7 +206,7 @@ pub struct ControlState {
     pub next_key: u64,
     /// No later volume is created at or below it (closed-before-watermark).
     pub registry_closed: Timestamp,
-    /// Registrations of nodes so far: what this datacenter reports to its peers as its boot counter
+    /// The number of node registrations so far. This datacenter reports it to its peers as its boot counter
     /// (rollback-detected).
     pub boot_counter: u64,
     /// Raised with every change of a volume's record or of `registry_closed`.
@@ -260,7 +260,7 @@ pub(crate) enum RowError {
     Kv(#[from] KvError),
     #[error("control row {key}: {source}")]
     Record { key: String, source: RecordError },
-    #[error("control row {key} holds another row")]
+    #[error("control row {key} holds a record that belongs under another key")]
     Misplaced { key: String },
 }
 

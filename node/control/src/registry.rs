@@ -56,7 +56,7 @@ pub(crate) struct Registry {
 
 impl Registry {
     /// The nodes of a datacenter that are not lost. Until its cluster map is committed, these include configured nodes
-    /// that have not registered yet: they may be older than the others.
+    /// that have not registered yet: they may run an older release.
     pub(crate) fn expected_nodes(&self, datacenter: DatacenterId, configured: &GroupMembers) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         if !self.maps.contains_key(&datacenter) {
@@ -114,7 +114,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes the content of the row at this key of a volume or a mirror.
+    /// Removes the volume or mirror whose row has this key.
     fn forget(&mut self, key: &[u8]) {
         let Some((prefix, id)) = key.split_first() else { return };
         let id = <[u8; 4]>::try_from(id).ok().and_then(|id| VolumeId::from_raw(u32::from_be_bytes(id)).ok());
@@ -179,7 +179,8 @@ impl Registry {
         Some(&self.volumes[self.place(volume).ok()?])
     }
 
-    /// Whether a volume has lost its nodes: all of them, or all but those whose replicas are too `short`.
+    /// Whether a volume has no complete replica left: at least one of its nodes is lost, and all others are lost or
+    /// listed in `short`.
     pub(crate) fn has_lost(&self, volume: &VolumeRecord, short: &[NodeId]) -> bool {
         let is_lost = |node: &NodeId| self.lost_nodes.contains(node);
         volume.replicas().any(|node| is_lost(&node))

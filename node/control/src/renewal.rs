@@ -1,7 +1,7 @@
 //! Handles a rollback of this datacenter's disks, and looks up the remembered boots of other nodes (rollback-detected).
 //!
 //! A registry that went back would issue volume ids and needle keys a second time, and its volumes would accept appends
-//! at offsets that mirrors elsewhere hold with other bytes. So every volume that could accept appends is given up, and
+//! at offsets that mirrors elsewhere hold with other bytes. So every volume that could accept appends is sealed, and
 //! both counters jump above anything that can have been issued in the lost period.
 //!
 //! Invariants: an incarnation renews once, however often it is requested; nothing here goes back (ids-issued-once).
@@ -80,7 +80,7 @@ pub fn feature_level(view: &dyn KvRead) -> Result<FeatureLevel, ControlError> {
     }
 }
 
-/// The last incarnation of its logs that any node of another datacenter has named.
+/// The highest log incarnation that any node of the peer `datacenter` has reported.
 ///
 /// # Errors
 /// `Damaged` when a row can't be read.

@@ -42,15 +42,15 @@ const JOINING_WAIT_MAX: Duration = Duration::from_secs(600);
 /// How long a node may be missing from gossip before other nodes take over its work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MissingLimits {
-    /// The delay before its duties for new bytes move: mirrors of volumes that grow, and the open volumes with a
-    /// replica on it.
+    /// The delay before its mirrors of growing volumes move to other nodes, and open volumes with a replica on it are
+    /// sealed.
     pub silent_after: Duration,
     /// The delay before its files are copied to other nodes.
     pub repair_after: Duration,
 }
 
 impl Default for MissingLimits {
-    /// Longer than a restart, and longer than a machine is away for maintenance.
+    /// `silent_after` is longer than a restart. `repair_after` is longer than the maintenance of a machine.
     fn default() -> Self {
         Self { silent_after: Duration::from_secs(60), repair_after: Duration::from_secs(900) }
     }
@@ -60,12 +60,13 @@ impl Inner {
     pub(crate) async fn repair(&self) -> Result<(), ControlError> {
         let registry = self.proposing.cache.get();
         let state = self.observe(&registry);
-        // Some node may not understand the other commands.
+        // Below `REPAIR_LEVEL`, only seals and mirror moves are committed: an older node may not know the other
+        // commands.
         let is_understood = registry.feature_level >= REPAIR_LEVEL;
         let mut sealed = Vec::new();
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
-        // A silent node without mirrors of growing volumes no longer bounds W_data. That change needs a command as
-        // well.
+        // A silent node without mirrors of growing volumes must stop bounding W_data. An empty `MoveMirrors` removes
+        // its progress row.
         for (source, node) in registry.progress.keys() {
             let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Silent);
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);
@@ -208,7 +209,7 @@ pub(crate) fn repair_mirrors(registry: &Registry) -> impl Iterator<Item = Repair
     })
 }
 
-/// Whether a node's mirrors of a source have all that counts as durable in this datacenter.
+/// Whether a node's mirrors of a source have reached this datacenter's committed W_data.
 fn has_caught_up(registry: &Registry, volume: VolumeId, node: NodeId) -> bool {
     let source = volume.datacenter();
     let committed = registry.watermarks.iter().find(|report| report.source == source);

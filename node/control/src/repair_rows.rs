@@ -4,7 +4,8 @@
 //! Invariants:
 //! - A copy is committed as a row before it begins, and names the replicas that it was planned on. It replaces another
 //!   replica only while those replicas are unchanged (`steps-name-their-plan`).
-//! - A replica leaves the map first, and its file is deleted only by a committed row (`rows-delete-files`).
+//! - A replica is first removed from the volume's record, and its file is deleted only by a committed row
+//!   (`rows-delete-files`).
 //! - A node that was given up never registers again.
 
 use meridian_index::kv::Overlay;
@@ -253,7 +254,7 @@ pub(crate) fn check_count(volumes: &[VolumeId]) -> Result<(), Failure> {
     if volumes.len() > MIRRORS_IN_COMMAND_MAX { Err(Refusal::TooManyMirrors.into()) } else { Ok(()) }
 }
 
-/// Wakes the watchers of the registry.
+/// Writes the state, which wakes the watchers of the registry, and returns `RepairCommitted`.
 pub(crate) fn committed(view: &mut Overlay<'_>, state: ControlState) -> Response {
     put_state(view, state);
     Response::RepairCommitted

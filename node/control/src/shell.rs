@@ -85,13 +85,13 @@ pub struct ControlConfig {
     pub node_info: NodeInfo,
     /// From the node's identity file; raised before each start.
     pub boot_counter: u64,
-    /// The cluster's P, without the catalog.
+    /// The cluster's number of partitions, without the catalog.
     pub partitions: u16,
     /// The liveness of the nodes according to gossip.
     pub liveness: Liveness,
     /// The other member datacenters at the start, in any order; `Control::set_datacenters` changes them.
     pub mirrors_to: Vec<DatacenterId>,
-    /// The cluster's default code: its volumes are grown at start.
+    /// The cluster's default code: its volumes are created at start.
     pub code: ReplicaCode,
     /// Set when this datacenter's disks went back in time or were lost (rollback-detected).
     pub renewal: Option<Renewal>,
@@ -243,7 +243,7 @@ impl Control {
     /// # Errors
     /// As `next_fid`.
     pub async fn next_keys(&self, count: u64) -> Result<NeedleKey, ControlError> {
-        assert!(count <= KEYS_IN_ROW_MAX, "more keys in a row than a lease surely has");
+        assert!(count <= KEYS_IN_ROW_MAX, "too many consecutive needle keys were requested");
         self.inner.next_keys(count).await
     }
 
@@ -343,8 +343,8 @@ impl Control {
         of_source.min_by_key(|progress| (progress.data, progress.node)).map(|progress| progress.node)
     }
 
-    /// Assigns each unassigned one of these mirrors to the live node with the fewest mirrors, and returns once that is
-    /// visible here. Existing assignments stay.
+    /// Assigns each of these mirrors that has no node to the live node with the fewest mirrors, and returns once that
+    /// is visible here. Existing assignments stay.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -387,7 +387,7 @@ impl Control {
     pub async fn complete_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let node = self.inner.config.node;
         if self.feature_level() < REPAIR_LEVEL && !volumes.is_empty() {
-            return Err(ControlError::Unavailable { reason: "not all nodes understand it yet".to_owned() });
+            return Err(ControlError::Unavailable { reason: "not all nodes support repair yet".to_owned() });
         }
         for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
             self.inner.commit_repair(Command::CompleteMirrors { node, volumes: volumes.to_vec() }).await?;
@@ -419,8 +419,8 @@ impl Control {
         Ok(())
     }
 
-    /// Sets the feature level that the nodes of all datacenters understand. Volumes get gaps only if every mirror can
-    /// read them.
+    /// Sets the feature level that the nodes of all datacenters understand. Holes are punched into volumes only if
+    /// every mirror can read such volumes.
     pub fn set_cluster_level(&self, level: FeatureLevel) {
         self.inner.space.set_cluster_level(level);
     }
@@ -430,7 +430,7 @@ impl Control {
         SpaceView { freed_bytes: space.freed_bytes(), has_no_holes: space.has_no_holes() }
     }
 
-    /// While repair is paused, no copy begins and no space is freed. Duties for new bytes still move.
+    /// While repair is paused, no copy begins and no space is freed. Mirrors of growing volumes still move.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -590,7 +590,7 @@ impl Inner {
         self.writable.place.can_do_without(&self.registry(), code, node)
     }
 
-    /// The order of a start: look at the files, lead, register, check the files, and only then lease and create.
+    /// Lists the files, waits for a leader, registers and checks the files. Only then leases keys and creates volumes.
     async fn join(&self) -> Result<(), ControlError> {
         let files = self.writable.own_files();
         self.proposing.led(Duration::from_millis(self.config.join_wait_ms_max)).await?;
@@ -630,7 +630,7 @@ impl Inner {
         }
     }
 
-    /// ids-issued-once, rollback-detected: before anything is created or issued again.
+    /// Skips the ids that may have been issued before a rollback (ids-issued-once, rollback-detected).
     async fn renew(&self) -> Result<(), ControlError> {
         let Some(renewal) = self.config.renewal else { return Ok(()) };
         match self.proposing.propose(renewal.command(self.config.node, self.proposing.clock.wall())).await? {
@@ -676,7 +676,7 @@ impl Inner {
         }
     }
 
-    /// Whether a quorum confirms now that this node leads. A leader that was frozen may not know that it was replaced.
+    /// Whether a quorum confirms now that this node leads. A leader that was paused may not know that it was replaced.
     async fn leads_still(&self) -> bool {
         matches!(tokio::time::timeout(LEAD_CHECK_WAIT, self.proposing.group.read_index()).await, Ok(Ok(_)))
     }
@@ -687,7 +687,7 @@ impl Inner {
         if registry.feature_level.max(self.understood_level(&registry, lost)) >= REPAIR_LEVEL {
             return Ok(());
         }
-        let reason = "all other nodes must be running, and of this version; try again then".to_owned();
+        let reason = "all other nodes must be running this version; try again when they are".to_owned();
         Err(ControlError::Unavailable { reason })
     }
 
@@ -705,7 +705,7 @@ impl Inner {
         if to > registry.feature_level {
             match self.proposing.propose(Command::RaiseFeatureLevel { to }).await {
                 Ok(_) => {
-                    tracing::info!(feature_level = %to, "all nodes understand it; older ones can't start any more")
+                    tracing::info!(feature_level = %to, "feature level raised; older releases can no longer start")
                 }
                 Err(error) => tracing::warn!(%error, "the feature level is not raised yet"),
             }
@@ -720,11 +720,11 @@ impl Inner {
         }
         if self.proposing.leadership.borrow().serving && self.leads_still().await {
             if let Err(error) = self.repair().await {
-                tracing::warn!(%error, "repair does not go on yet");
+                tracing::warn!(%error, "a round of repair failed; will retry");
             }
             self.raise_feature_level().await;
             if let Err(error) = self.commit_first_map().await {
-                tracing::warn!(%error, "the cluster map does not change yet");
+                tracing::warn!(%error, "could not commit the cluster map; will retry");
             }
         }
         self.writable.leave_full_disk();
@@ -735,13 +735,13 @@ impl Inner {
         // Writers wait for the creation, and W_data waits for the seal.
         let (grown, ()) = futures::join!(self.writable.grow_all(), self.writable.seal_retired());
         if let Err(error) = grown {
-            tracing::warn!(%error, "no further volume is ready");
+            tracing::warn!(%error, "could not create a spare volume");
         }
         self.writable.retire_missing();
         self.local_wake.notify_one();
         let wants_keys = self.keys.lock().wants_more();
         if wants_keys && let Err(error) = self.lease_keys().await {
-            tracing::warn!(%error, "no needle keys in reserve");
+            tracing::warn!(%error, "could not lease spare needle keys");
         }
     }
 }

@@ -35,7 +35,7 @@ pub(crate) fn take_report(
         Some(Row::Progress(known)) => Some(known),
         _ => None,
     };
-    // A node without mirrors bounds only its own report: it must not hold the others back when it is gone.
+    // The progress of a node without mirrors is not stored. Otherwise it would hold W_data back after the node is gone.
     let (data, moves) = match &known {
         None => (data, 0),
         Some(known) if moves < known.moves => (known.data, known.moves), // the report predates the last move

@@ -1,4 +1,4 @@
-//! The volumes that this node writes to, grown ahead of need, and the ones that it retires.
+//! The volumes that this node writes to. They are created in advance, and retired when they are full or have failed.
 //!
 //! What it is for: `lease_volume` without a round trip, the files of volumes that were registered for this node, and
 //! the sealing of full and failed ones. What it does not do: append; decide where copies go (`place` and `topology`
@@ -62,7 +62,7 @@ pub(crate) struct Writable {
     /// How long each node has been missing from gossip.
     pub(crate) missing: Mutex<MissingNodes>,
     known: OnceLock<Arc<dyn CommittedLengths>>,
-    /// One grower at a time, so that many waiting writers create only one volume.
+    /// Only one task creates volumes at a time, so that many waiting writers create only one volume.
     growing: tokio::sync::Mutex<()>,
 }
 
@@ -95,7 +95,7 @@ impl Writable {
 
     pub(crate) fn attach(&self, known: Arc<dyn CommittedLengths>) {
         if self.known.set(known).is_err() {
-            tracing::error!("who knows committed lengths was attached before");
+            tracing::error!("a source of committed lengths is already attached");
         }
     }
 
@@ -195,7 +195,7 @@ impl Writable {
         let open = self.leased.lock().open.clone();
         let left = open.into_iter().filter(|(class, _)| self.place.can_do_without(&registry, class.code, own));
         for volume in left.flat_map(|(_, volumes)| volumes).filter(is_led_here) {
-            tracing::warn!(%volume, "this node's disk is nearly full; the volume is ended, for others have room");
+            tracing::warn!(%volume, "this node's disk is nearly full; sealing the volume; other nodes have room");
             self.retire(volume);
         }
     }
@@ -208,7 +208,7 @@ impl Writable {
             |volume: &VolumeId| registry.volume(*volume).is_some_and(|record| record.primary == self.place.node);
         for volume in open.into_iter().filter(is_led_here) {
             if self.files.state(volume).is_some_and(|state| is_worth_sealing(&state)) {
-                tracing::info!(%volume, "much of an open volume is deleted; it is ended, so that its space is returned");
+                tracing::info!(%volume, "much of an open volume is deleted; sealing it to free the space");
                 self.retire(volume);
             }
         }
@@ -233,7 +233,7 @@ impl Writable {
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
         for record in open.filter(|record| record.secondaries.contains(&self.place.node)) {
             if self.files.role(record.id).is_none() && self.leased.lock().retiring.insert(record.id) {
-                tracing::error!(volume = %record.id, "the file of an open volume is gone here; the volume is ended");
+                tracing::error!(volume = %record.id, "the file of an open volume is gone here; sealing the volume");
             }
         }
     }
@@ -286,14 +286,14 @@ impl Writable {
                 }
                 None => self.register(class).await?,
             };
-            // The registry has the volume, and no node has a file of it.
+            // The volume is registered, but no node has created its file yet.
             stop_point("volume-registered").await;
             attempts += 1;
             match self.make(&record).await {
                 Ok(()) => attempts = 0,
                 // Another set of nodes may succeed. The volume whose files were partly created is retired.
                 Err(error) if attempts < PLACE_ATTEMPTS_MAX && !record.secondaries.is_empty() => {
-                    tracing::warn!(volume = %record.id, %error, "a volume could not be made; trying elsewhere");
+                    tracing::warn!(volume = %record.id, %error, "a volume could not be created; trying elsewhere");
                     self.leased.lock().retiring.insert(record.id);
                 }
                 Err(error) => return Err(error),
@@ -310,7 +310,7 @@ impl Writable {
         open.filter(|record| self.place.can_append(record)).count()
     }
 
-    /// An open volume that another node leads, for a code that can't be met around this one.
+    /// An open volume that another node leads, for a code that can't be met with this node as the primary.
     fn another_nodes(&self, class: VolumeClass) -> Option<VolumeRecord> {
         let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
         let set = self.place.select(&registry, class.code).ok()?;
@@ -344,7 +344,7 @@ impl Writable {
                     Ok(()) => {}
                     Err(error) if record.secondaries.is_empty() => unmade = unmade.or(Some(error)),
                     Err(error) => {
-                        tracing::warn!(volume = %record.id, %error, "a volume could not be made");
+                        tracing::warn!(volume = %record.id, %error, "a volume could not be created");
                         self.leased.lock().retiring.insert(record.id);
                     }
                 },
@@ -378,7 +378,7 @@ impl Writable {
     /// (closed-before-watermark).
     fn resume(&self, volume: VolumeId) {
         if let Err(error) = self.replicas.resume(volume) {
-            tracing::warn!(%volume, %error, "what was in flight is not settled; the volume is ended");
+            tracing::warn!(%volume, %error, "could not recover an interrupted append; sealing the volume");
             self.retire(volume);
         }
     }
@@ -484,7 +484,7 @@ impl Writable {
             return Ok(());
         }
         for (node, reason) in self.replicas.end(volume).await.map_err(replica_error)? {
-            tracing::info!(%volume, %node, reason, "a replica does not end yet; it will by itself");
+            tracing::info!(%volume, %node, reason, "a replica is not sealed yet; its node will seal it later");
         }
         Ok(())
     }
@@ -526,7 +526,11 @@ impl Writable {
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, ControlError> {
         let known = self.known.get().ok_or(ControlError::Stopped)?;
         let length = known.mirrored(volume).await.map_err(|reason| ControlError::Adoption { volume, reason })?;
-        tracing::error!(%volume, length, "no complete replica of a volume is left; it ends where its longest mirror does");
+        tracing::error!(
+            %volume,
+            length,
+            "no complete replica of a volume is left; sealing it at the length of its longest mirror"
+        );
         Ok(length.max(VOLUME_HEADER_SIZE))
     }
 
@@ -538,9 +542,9 @@ impl Writable {
 
     /// ids-issued-once, rollback-detected: a file of ours that the registry does not account for means that the
     /// registry went back in time, and would issue ids and offsets again. Call before anything is created, with the
-    /// files as they were before this node registered itself. Another node may seal a volume at any time, and the new
-    /// epoch reaches our file as early as the registry. So files that are read later could be ahead of a registry that
-    /// was read earlier.
+    /// files as they were before this node registered itself. Files that are read later could cause a false alarm:
+    /// another node may seal a volume at any time, and the new epoch may reach the local file before the local
+    /// registry.
     pub(crate) fn check_files(&self, files: &[VolumeStatus]) -> Result<(), ControlError> {
         let registry = self.proposing.cache.get();
         for status in files {

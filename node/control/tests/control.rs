@@ -57,7 +57,7 @@ async fn a_code_that_can_not_be_met_is_refused_with_what_is_missing() {
     assert_eq!(error.to_string(), "300 needs three copies in other datacenters; the cluster has two");
     let failed = stack.control.lease_volume(code("200")).await.unwrap();
     stack.control.report_failed(failed).await;
-    stack.until(|control| control.volumes().len() > VOLUMES_OPEN_TARGET).await; // others are not held back
+    stack.until(|control| control.volumes().len() > VOLUMES_OPEN_TARGET).await; // other codes still work
     stack.stop().await;
 }
 
@@ -70,7 +70,7 @@ async fn keys_and_volume_ids_are_never_issued_twice_across_restarts() {
         let volume = stack.control.lease_volume(code("200")).await.unwrap();
         for _ in 0..3 {
             let (fid, _) = stack.append(volume).await;
-            assert!(greatest < Some(fid.key), "a key of an earlier life's range came again");
+            assert!(greatest < Some(fid.key), "a key from an earlier run's range was issued again");
             greatest = Some(fid.key);
         }
         stack.control.report_failed(volume).await;
@@ -154,11 +154,11 @@ async fn the_next_volume_is_there_before_the_one_in_use_is_full() {
         stack.control.report_failed(volume).await;
         // No round trip, no file to be made: a writer that finds its volume full goes on at once.
         let next = futures::FutureExt::now_or_never(stack.control.lease_volume(code("200")));
-        let next = next.expect("nothing is waited for").unwrap();
-        assert!(next != volume && ready.contains(&next), "it was open before the other was full");
+        let next = next.expect("the lease must not wait").unwrap();
+        assert!(next != volume && ready.contains(&next), "the next volume was not created in advance");
         filled.insert(volume);
     }
-    assert_eq!(filled.len(), 4, "each was another one");
+    assert_eq!(filled.len(), 4, "a volume was leased again after it was full");
     for volume in filled {
         stack.until_state(volume, VolumeState::Sealed).await;
     }
@@ -220,7 +220,7 @@ async fn a_volume_that_was_given_up_before_it_had_a_file_ends_with_its_header() 
         assert_ne!(stack.control.lease_volume(code("200")).await.unwrap(), volume);
         let mut changed = stack.volumes.changed();
         let ended = changed.wait_for(|_| stack.volumes.state(volume).is_some_and(|status| status.sealed));
-        tokio::time::timeout(stack::TIMEOUT, ended).await.expect("its file is made and ended").unwrap();
+        tokio::time::timeout(stack::TIMEOUT, ended).await.expect("the file was not created and sealed").unwrap();
         let status = stack.volumes.state(volume).unwrap();
         assert_eq!((status.committed, status.needles, status.header.epoch.0), (64, 0, 2));
         assert_eq!(stack.control.volume(volume).unwrap().sealed_length, Some(64));
@@ -293,7 +293,7 @@ async fn volumes_created_after_a_close_hold_nothing_at_or_below_it() {
     let (_, appended) = stack.append(later).await;
     let created = stack.control.volume(later).unwrap().created;
     assert!(closed < created && created < appended.stamp, "{closed} {created} {}", appended.stamp);
-    assert!(stack.control.close_registry(at(1)).await.unwrap() >= closed, "never back");
+    assert!(stack.control.close_registry(at(1)).await.unwrap() >= closed, "the closed timestamp went back");
     stack.stop().await;
 }
 

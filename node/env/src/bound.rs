@@ -12,7 +12,7 @@
 //! may issue a stamp.
 //!
 //! Invariants: a bound is durable before `write` returns; a file that exists has at least one intact slot, because it
-//! gets its name only after that slot is synced.
+//! is renamed into place only after that slot is synced.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,10 @@ const VERSION: u8 = 1;
 pub enum BoundError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("{}: neither slot of the clock's bound is readable ({reason}); without it this node could stamp twice", path.display())]
+    #[error(
+        "{}: neither slot of the clock's bound is readable ({reason}); without it this node could issue a stamp twice",
+        path.display()
+    )]
     Damaged { path: PathBuf, reason: String },
 }
 

@@ -82,7 +82,7 @@ pub struct DiskRoom {
 }
 
 impl DiskRoom {
-    /// The room on the disk of `directory`, where objects leave `reserve` bytes free.
+    /// Watches the disk of `directory`. Object data is refused below `reserve` bytes of free space.
     pub fn new(directory: PathBuf, reserve: u64) -> Self {
         Self::with_free(directory, reserve, Box::new(|path| free_bytes(path).ok()))
     }
@@ -167,7 +167,7 @@ impl DiskRoom {
             rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, BALLAST_BYTES).map_err(std::io::Error::from)
         });
         if let Err(error) = made {
-            tracing::info!(%error, "no ballast file is kept");
+            tracing::info!(%error, "could not create the ballast file");
             self.has_no_ballast.store(true, Ordering::Relaxed);
             let _ = std::fs::remove_file(&path); // an empty one takes no room
         }

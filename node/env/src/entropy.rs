@@ -1,7 +1,7 @@
 //! Randomness of the operating system, and ids made from it.
 //!
-//! Invariants: keys are generated on request; ids, of which every write needs two, use bytes that were generated in
-//! advance, each byte once.
+//! Invariants: keys are generated on request. Ids use bytes that were generated in advance, because every write needs
+//! two ids. Each byte is used once.
 
 use std::cell::RefCell;
 
@@ -55,7 +55,7 @@ pub fn upload_bytes() -> [u8; 15] {
 
 /// A number below `bound`, for spreading load and jitter; `bound` is at least 1.
 pub fn below(bound: u64) -> u64 {
-    assert!(bound > 0, "a number below zero was requested");
+    assert!(bound > 0, "the bound must be at least 1");
     u64::from_le_bytes(array()) % bound
 }
 

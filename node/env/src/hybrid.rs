@@ -28,8 +28,8 @@ use crate::{Clock, Disk, RealDisk};
 const RETRY_MS: u64 = 20;
 /// How long stamps wait after a step of the wall clock; the comparison with the peers' clocks takes a second or two.
 const STEP_WAIT_MS: u64 = 4_000;
-/// If a restart would wait longer than this many times the allowed skew, an error is returned instead: the wall clock
-/// went back.
+/// The longest wait after a restart, as a multiple of the allowed skew. A longer wait means that the wall clock went
+/// back, and is an error.
 const RESTART_WAIT_SKEWS_MAX: u64 = 2;
 
 /// See the module.
@@ -172,8 +172,8 @@ impl HybridClock {
         offset_ms > 0 && offset_ms.unsigned_abs() > self.config.skew_ms_max
     }
 
-    /// Checks the wall clock against the peers' (their clock minus the local one, in ms, one value for each peer):
-    /// those of this datacenter, and those of others.
+    /// Checks the wall clock against the clocks of peers. Each value is one peer's clock minus the local one, in ms.
+    /// `siblings_ms` has the nodes of this datacenter, and `others_ms` those of other datacenters.
     ///
     /// # Errors
     /// `PeersDisagree`: no stamp is issued until a later call succeeds.
@@ -315,7 +315,7 @@ impl Shared {
             };
             let Some(bound) = bound else {
                 if let Err(error) = file.write_given_up() {
-                    tracing::error!(%error, "a restart without a link will not know that the datacenter was given up");
+                    tracing::error!(%error, "could not durably record that the datacenter was given up");
                 }
                 continue;
             };
@@ -506,6 +506,6 @@ mod tests {
         clock.set_wall_unix_ms(NOW_MS + 60_000);
         assert!(hybrid.next().is_err());
         clock.advance_ms(STEP_WAIT_MS);
-        assert!(hybrid.next_waiting().await.is_err(), "not for ever");
+        assert!(hybrid.next_waiting().await.is_err(), "the wait must end after STEP_WAIT_MS");
     }
 }

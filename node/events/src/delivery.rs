@@ -74,7 +74,8 @@ impl Delivery {
                     oldest = page.events.first().map(|event| event.stamp.timestamp);
                     place = oldest.and_then(|_| webhook.free_place());
                     if oldest.is_some() && place.is_none() {
-                        // Many deliveries may wait here for a slow receiver, so they hold no events.
+                        // Many deliveries may wait here for a slow receiver. To save memory, drop the events and read
+                        // them again afterwards.
                         page.events = Vec::new();
                         events.clear();
                         self.show(oldest, delivery.problem());
@@ -129,7 +130,7 @@ impl Delivery {
             let start = queries::events_since(&view, self.own, self.rule.begins())?;
             DeliveryProgress::starting(start)
         };
-        self.commit(progress).await?; // from now on the log keeps what follows
+        self.commit(progress).await?; // from now on the log keeps all later entries
         Ok(progress)
     }
 
@@ -162,7 +163,7 @@ impl Delivery {
         }
     }
 
-    /// Counts what has changed since the last call. `events` are those that were sent last.
+    /// Adds the progress since the last call to the webhook's metrics. `events` are those that were sent last.
     fn count(&self, progress: DeliveryProgress, reported: &mut DeliveryProgress, events: &[ObjectEvent]) {
         if let Some(counts) = self.figures.counts.get(&self.rule.webhook) {
             counts.accepted.fetch_add(progress.accepted - reported.accepted, Ordering::Relaxed);
@@ -172,11 +173,11 @@ impl Delivery {
         let (bucket, rule, webhook) = (self.bucket.name.as_str(), &self.rule.id, &self.rule.webhook);
         if progress.refused > reported.refused {
             let key = events.first().map(|event| event.key.as_str());
-            tracing::warn!(bucket, rule, webhook, key, "an event is left out: its receiver always refuses it");
+            tracing::warn!(bucket, rule, webhook, key, "an event is skipped: the receiver keeps refusing it");
         }
         if progress.missed > reported.missed {
             let entries = progress.missed - reported.missed;
-            tracing::warn!(bucket, rule, webhook, entries, "a webhook was too far behind: log entries are gone unread");
+            tracing::warn!(bucket, rule, webhook, entries, "a webhook was too far behind: unread entries were trimmed");
         }
         *reported = progress;
     }

@@ -31,7 +31,7 @@ const REST_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUESTS_MAX: usize = 16;
 /// The longest response that is read, in bytes; its content has no meaning.
 const RESPONSE_SIZE_MAX: usize = 64 << 10;
-/// The authorities that the system trusts (Debian and most others).
+/// The CA certificates that the system trusts (Debian and most others).
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// A header that authenticates the sender to the receiver.
@@ -62,7 +62,7 @@ pub struct WebhookConfig {
 /// Why a webhook can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WebhookError {
-    #[error("read the authorities of webhook {webhook} in {}: {reason}", path.display())]
+    #[error("read the CA certificates of webhook {webhook} in {}: {reason}", path.display())]
     Authorities { webhook: String, path: PathBuf, reason: String },
     #[error("set up TLS for webhook {webhook}: {source}")]
     Tls { webhook: String, source: rustls::Error },
@@ -150,7 +150,8 @@ fn in_words(error: &(dyn std::error::Error + 'static)) -> String {
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// A receiver that does not recognize the sender, or is not found, is assumed to be still in setup. Its events wait.
+/// Classifies a response. Statuses such as 401, 403 and 404 suggest that the receiver is not set up yet, so the events
+/// are retried and not counted as refused.
 fn judge(status: StatusCode) -> DeliveryEvent {
     let reason = format!("the receiver responded with {status}");
     match status {

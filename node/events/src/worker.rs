@@ -28,7 +28,7 @@ use crate::webhook::{Webhook, WebhookConfig, WebhookError};
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often leaders and rules are checked.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after the rules of all buckets were read, as a multiple of the time that it took, and its limit.
+/// The pause between two reads of all rules: this multiple of the duration of the last read, at most `RULES_PAUSE_MAX`.
 const RULES_PAUSE_FACTOR: u32 = 20;
 const RULES_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// After this time the rules are read even if the catalog's logs have no new entries, because repairs change rows
@@ -87,7 +87,7 @@ struct Started {
 /// What this node delivers in one partition.
 #[derive(Default)]
 struct Led {
-    /// The partition's counter when its log was last checked, and the end of the log.
+    /// The value of `Meta::applied` for the partition, and the end of its replication log, at the last check.
     applied: u64,
     end: Sequence,
     started: BTreeMap<EventTarget, Started>,
@@ -95,7 +95,7 @@ struct Led {
 
 impl Events {
     /// # Errors
-    /// A webhook's authorities can't be read.
+    /// The CA certificates of a webhook can't be read.
     pub fn new(mut config: EventsConfig, meta: Meta) -> Result<Self, WebhookError> {
         let mut webhooks = BTreeMap::new();
         for webhook in std::mem::take(&mut config.webhooks) {
@@ -268,7 +268,8 @@ impl Worker {
 
     async fn round(&mut self) {
         let meta = &self.inner.meta;
-        // Determined before the rules are read: until then other leaders may have stored progress for newer rules.
+        // Find the led partitions before reading the rules. A previous leader may have stored progress for a new rule;
+        // with an older list of rules, `forget` would delete that progress.
         let serving: BTreeSet<PartitionId> =
             meta.partitions().filter(|one| !one.is_catalog() && meta.serving(*one)).collect();
         let left: Vec<PartitionId> = self.led.keys().filter(|one| !serving.contains(one)).copied().collect();
@@ -290,7 +291,7 @@ impl Worker {
         for partition in serving {
             self.adjust(partition).await;
             if is_read && let Err(error) = self.forget(partition).await {
-                tracing::debug!(%error, %partition, "the progress of removed event rules is not forgotten yet");
+                tracing::debug!(%error, %partition, "could not delete the progress of removed event rules");
                 self.catalog = None; // retry with the next read of the rules
             }
         }

@@ -4,7 +4,7 @@
 //! mode    st_mode in decimal, with the type of the file
 //! uid gid in decimal
 //! mtime   seconds since 1970, with up to nine decimals
-//! ctime   when content or attributes changed, in the same form; missing if it is the same time
+//! ctime   when content or attributes changed, in the same form; omitted if equal to mtime
 //! atime   if a program has set it; reads do not change it
 //! rdev    device number in decimal
 //! xattr   percent-encoded JSON: {"user.name": "base64 of the value"}
@@ -206,7 +206,7 @@ fn seconds(ns: i128) -> String {
     text
 }
 
-/// The reverse of `seconds`. A fraction always counts forwards.
+/// The reverse of `seconds`. The fraction is always added, even to a negative number of seconds.
 fn nanoseconds(text: &str) -> Option<i128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let whole: i64 = whole.parse().ok()?;

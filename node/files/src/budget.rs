@@ -18,7 +18,7 @@ pub struct BudgetId(u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grant {
     Now(BudgetId),
-    /// `release` returns the id when it is granted.
+    /// The request waits. A later call of `release` returns this id when the request is granted.
     Later(BudgetId),
 }
 
@@ -167,8 +167,10 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(budget.used_bytes(), held.values().sum::<u64>());
-                prop_assert!(budget.used_bytes() <= limit || held.len() == 1 || held.values().filter(|b| **b > 0).count() <= 1);
-                prop_assert!(!held.is_empty() || waiting.is_empty(), "requests wait for nothing");
+                prop_assert!(
+                    budget.used_bytes() <= limit || held.len() == 1 || held.values().filter(|b| **b > 0).count() <= 1
+                );
+                prop_assert!(!held.is_empty() || waiting.is_empty(), "requests wait although nothing is held");
             }
             for id in seen {
                 budget.release(id);

@@ -224,7 +224,8 @@ impl Client {
         Ok(element(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
     }
 
-    /// One page of the keys that begin with `prefix`. `delimiter`: keys below it are returned as common prefixes.
+    /// One page of the keys that begin with `prefix`. With `delimiter`, keys in subdirectories are grouped into common
+    /// prefixes.
     pub(crate) async fn list(
         &self,
         bucket: &str,
@@ -293,7 +294,7 @@ impl Client {
         let path = format!("{}?uploads", path_of(bucket, key));
         let response = self.call(Method::POST, &path, &borrowed(&names), Bytes::new()).await?;
         element(&text_of(&response), "UploadId")
-            .ok_or_else(|| FileError::Failed("the store returned no id of an upload".to_owned()))
+            .ok_or_else(|| FileError::Failed("the store returned no upload id".to_owned()))
     }
 
     /// `number` begins with 1.
@@ -387,11 +388,11 @@ impl Client {
                 Err(reason) => reason,
             };
             if Instant::now() + delay >= deadline {
-                tracing::warn!(%method, path, reason, "a request of a file failed for good");
+                tracing::warn!(%method, path, reason, "an S3 request failed; giving up");
                 return (Err(FileError::Failed(reason)), is_repeated);
             }
             is_repeated = true;
-            tracing::debug!(%method, path, reason, "a request of a file is repeated");
+            tracing::debug!(%method, path, reason, "an S3 request failed; retrying");
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(RETRY_DELAY_MAX);
         }
@@ -416,7 +417,7 @@ impl Client {
     ) -> Result<Response<Bytes>, String> {
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.transport.endpoint()));
         for (name, value) in headers {
-            request = request.header(*name, value.as_bytes()); // metadata may have any letters
+            request = request.header(*name, value.as_bytes()); // metadata may be non-ASCII
         }
         let (mut parts, ()) = request.body(()).map_err(|error| error.to_string())?.into_parts();
         if matches!(*method, Method::PUT | Method::POST) {
@@ -468,7 +469,7 @@ fn outcome_of(response: Response<Bytes>) -> Result<Response<Bytes>, FileError> {
     })
 }
 
-/// A slow copy or Complete begins its response with 200, and may still fail.
+/// Checks the body for an error: a slow CopyObject or CompleteMultipartUpload may fail after sending status 200.
 fn checked(response: &Response<Bytes>) -> Result<(), FileError> {
     let text = text_of(response);
     match elements(&text, "Error").first() {

@@ -16,7 +16,7 @@
 //!
 //! Invariants: `commit` returns `Ok` only when the store has acknowledged everything that was written before; a part
 //! exists only while its full size is reserved, also while it is sent; after an error, or when a commit was cancelled,
-//! the unwritten bytes are discarded, and every later use of this content returns the error.
+//! the uncommitted bytes are discarded, and every later use of this content returns the error.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -134,7 +134,7 @@ impl Drop for Upload {
     }
 }
 
-/// A committed file that is not read or written while this exists, because its key changes.
+/// Blocks all reads and writes of a committed file while its key is changed.
 pub struct HeldFile<'a> {
     config: &'a ContentConfig,
     state: MutexGuard<'a, State>,
@@ -297,7 +297,7 @@ impl FileContent {
         }
         state.check()?;
         if let Some(error) = state.upload.as_ref().and_then(|upload| upload.failed.get().cloned()) {
-            return Err(self.give_up(state, error).await); // now, and not after many more parts that can't be stored
+            return Err(self.give_up(state, error).await); // fail early, before more parts are written
         }
         if self.touches_sealed(state, &(offset..end)) {
             self.commit_locked(state).await?;
@@ -593,7 +593,7 @@ impl FileContent {
         let Some(upload) = &mut state.upload else { return Err(FileError::Changed) };
         while let Some(mut sealed) = upload.sealed.first_entry() {
             let sent = sealed.get_mut().await;
-            let sent = sent.unwrap_or_else(|error| Err(FileError::Failed(format!("an upload ended: {error}"))));
+            let sent = sent.unwrap_or_else(|error| Err(FileError::Failed(format!("an upload task failed: {error}"))));
             parts.insert(sealed.remove_entry().0, sent?);
         }
         let (id, metadata) = (upload.id.clone(), upload.metadata.clone());
@@ -606,7 +606,7 @@ impl FileContent {
         parts.extend(copied);
         let size: u64 = parts.values().map(|part| part.size).sum();
         if size != state.size {
-            return Err(FileError::Failed(format!("{size} bytes were sent of {}", state.size)));
+            return Err(FileError::Failed(format!("{size} of {} bytes were sent", state.size)));
         }
         let target = (&*self.config.bucket, state.key.as_str());
         let named = parts.into_iter().map(|(index, part)| (index + 1, part.etag));
@@ -743,7 +743,7 @@ impl FileContent {
         let Some(mut upload) = upload else { return };
         upload.sealed.values().for_each(JoinHandle::abort);
         for sent in upload.sealed.values_mut() {
-            drop(sent.await); // then no part arrives after the end, and its memory is released
+            drop(sent.await); // wait, so that no part is sent after the abort and its memory is released
         }
         let id = upload.id.clone();
         let ending = self.config.client.abort_upload((&self.config.bucket, key), &id);

@@ -21,7 +21,7 @@ pub enum FileError {
     NoSpace(String),
     #[error("the file is too large")]
     TooLarge,
-    #[error("a key can't have this name")]
+    #[error("the name is not a valid object key")]
     BadName,
     #[error("the name is too long")]
     LongName,

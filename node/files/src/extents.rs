@@ -13,7 +13,7 @@ impl Extents {
             return;
         }
         let (mut start, mut end) = (range.start, range.end);
-        // The last range that begins at or before the end of the new one, as long as it reaches the new one.
+        // Absorb every range that overlaps or touches the new one, from right to left.
         while let Some((found_start, found_end)) = self.0.range(..=end).next_back().map(|(start, end)| (*start, *end))
             && found_end >= start
         {
@@ -112,7 +112,8 @@ mod tests {
             extents.truncate(cut);
             bytes[cut as usize..].fill(false);
             let window = from..from + length;
-            let expected = |is_in: bool| window.clone().filter(|byte| bytes[*byte as usize] == is_in).collect::<Vec<_>>();
+            let expected = |is_in: bool|
+                window.clone().filter(|byte| bytes[*byte as usize] == is_in).collect::<Vec<_>>();
             prop_assert_eq!(extents.within(window.clone()).into_iter().flatten().collect::<Vec<_>>(), expected(true));
             prop_assert_eq!(extents.gaps(window.clone()).into_iter().flatten().collect::<Vec<_>>(), expected(false));
             prop_assert_eq!(extents.covers(window.clone()), expected(false).is_empty());

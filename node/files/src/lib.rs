@@ -10,7 +10,7 @@
 //!   mount (FUSE) · WebDAV
 //!        │
 //!   content      one open file: buffered parts over the stored version, committed as one new version
-//!        ├── write_buffer ─ budget      memory for unwritten bytes, one limit for the process; budget is pure
+//!        ├── write_buffer ─ budget      memory for unstored bytes, one limit for the process; budget is pure
 //!        ├── extents                    which bytes of a part were written; pure
 //!        └── read_cache                 blocks of stored versions, and which to read ahead
 //!   tree         lookups, listings, directories, rename, attributes
@@ -20,7 +20,7 @@
 //! ```
 //!
 //! Invariants: bytes are acknowledged as durable (`commit`) only after the store has acknowledged them; memory for
-//! unwritten bytes is reserved before it is allocated, and released exactly once.
+//! unstored bytes is reserved before it is allocated, and released exactly once.
 
 mod attributes;
 mod budget;

@@ -1,7 +1,7 @@
 //! Locks between the mounts of a datacenter: one small object for each locked file, changed with conditional writes.
 //!
 //! Conditional writes are linearizable within a datacenter, so a lock is exclusive there. Mounts in other datacenters
-//! do not see it in time (docs/consistency.md).
+//! see it only after replication, too late to exclude them (docs/consistency.md).
 //!
 //! Invariants: a lock is reported as acquired only after its object was written; the locks that this mount holds are
 //! renewed three times per lease period; this mount changes the locks of a file one at a time.
@@ -27,7 +27,7 @@ const ATTEMPTS_MAX: u32 = 100;
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS / 3);
 /// Files whose locks are renewed at the same time.
 const RENEWALS_MAX: usize = 32;
-/// Files with the same hash wait for each other.
+/// The number of mutexes in `Inner::turns`. Files whose keys hash to the same mutex wait for each other.
 const TURNS: usize = 64;
 
 /// The locks of one mount. Clones share them.

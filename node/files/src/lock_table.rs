@@ -55,7 +55,7 @@ impl LockRange {
 }
 
 impl LockTable {
-    /// A lock that prevents this one.
+    /// A lock of another owner that conflicts with the requested lock.
     pub fn conflict(&self, owner: &LockOwner, range: LockRange, kind: LockKind, now_unix_ms: u64) -> Option<&HeldLock> {
         self.held.iter().find(|held| {
             let excludes = kind == LockKind::Exclusive || held.kind == LockKind::Exclusive;
@@ -147,7 +147,7 @@ mod tests {
     }
 
     proptest! {
-        /// Compares the table with one entry for each byte and owner.
+        /// Compares the table with a model that has one entry for each byte and owner.
         #[test]
         fn locks_are_those_of_each_byte(
             steps in proptest::collection::vec((0u64..3, 0u64..12, 0u64..6, 0u8..3), 0..60),
@@ -177,7 +177,8 @@ mod tests {
             let range = LockRange { start: at, end: at };
             let found = table.conflict(&owner(of), range, kind, 0).is_some();
             let expected = bytes[at as usize].iter().enumerate().any(|(other, held)| {
-                other != of as usize && held.is_some_and(|held| held == LockKind::Exclusive || kind == LockKind::Exclusive)
+                other != of as usize
+                    && held.is_some_and(|held| held == LockKind::Exclusive || kind == LockKind::Exclusive)
             });
             prop_assert_eq!(found, expected);
             let nothing = bytes.iter().flatten().all(Option::is_none);

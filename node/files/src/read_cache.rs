@@ -1,4 +1,5 @@
-//! Blocks of stored versions in memory, shared by all files of a process, and which blocks to read ahead.
+//! An in-memory cache of blocks of stored versions, shared by all files of a process. Also decides which blocks to read
+//! ahead.
 //!
 //! A block belongs to one version of one object, so it never becomes stale. Blocks of versions that are no longer read
 //! are evicted like all others, least recently used first.
@@ -188,6 +189,6 @@ mod tests {
         assert!(ahead.behind(50 * BLOCK_SIZE..50 * BLOCK_SIZE + 4096, size).is_empty());
         assert!(ahead.behind(9 * BLOCK_SIZE..9 * BLOCK_SIZE + 4096, size).is_empty());
         let mut ahead = ReadAhead::default();
-        assert!(ahead.behind(0..BLOCK_SIZE, BLOCK_SIZE).is_empty(), "there is nothing behind the end");
+        assert!(ahead.behind(0..BLOCK_SIZE, BLOCK_SIZE).is_empty(), "read ahead past the end of the file");
     }
 }

@@ -57,7 +57,7 @@ impl Transport for StoreTransport {
 
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>> {
         let (parts, body) = request.into_parts();
-        assert!(parts.headers.contains_key("authorization"), "every request is signed");
+        assert!(parts.headers.contains_key("authorization"), "the request is not signed");
         let (path, query) = (parts.uri.path().to_owned(), parts.uri.query().unwrap_or_default().to_owned());
         let response = self.0.respond(&parts.method, &path, &query, &parts.headers, body);
         ready(Ok(response)).boxed()

@@ -1,7 +1,7 @@
-//! Texts of S3 requests and responses: percent-encoding, and the elements of XML documents.
+//! Text handling for S3 requests and responses: percent-encoding, and the elements of XML documents.
 //!
-//! The documents come from an S3 gateway and are simple: no attributes, no comments, and each name at one level. So
-//! elements are found by their tags.
+//! The documents come from an S3 gateway and are simple: no attributes, no comments, and each element name occurs at
+//! only one level. So a search for the tag is enough to find an element.
 
 use std::fmt::Write;
 

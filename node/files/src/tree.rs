@@ -1,4 +1,4 @@
-//! Directories over the keys of a bucket.
+//! Presents the keys of a bucket as a directory tree.
 //!
 //! A directory exists while a key begins with its path. It can also exist as an empty object whose key ends with a
 //! slash; that object holds its attributes. A key that is also the prefix of other keys is shown only as the directory.
@@ -7,7 +7,7 @@
 //! readers see some files in the old directory and some in the new one. A record of the rename exists until it
 //! completes, so that repeating an interrupted rename continues it.
 //!
-//! Invariants: names are keys unchanged; keys below `.meridian/` belong to this layer and are not shown.
+//! Invariants: paths map to keys without escaping; keys below `.meridian/` belong to this layer and are not shown.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use crate::attributes::{FileAttributes, FileKind, Owner};
 use crate::client::{Client, ObjectHead, Page};
 use crate::error::FileError;
 
-/// Keys of locks, and of files that were deleted while they were open.
+/// The prefix of internal keys, such as those of locks and of files that were deleted while they were open.
 pub(crate) const RESERVED: &str = ".meridian/";
-/// Requests of one operation on a directory that run at the same time.
+/// The most concurrent requests of one directory operation.
 const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 const PAGE_KEYS: usize = 1000;
 
@@ -35,7 +35,7 @@ pub struct FileTree {
     /// Empty, or ends with a slash.
     root: Arc<str>,
     owner: Owner,
-    /// Whether the keys of this tree belong to this layer.
+    /// Whether this tree lies below `RESERVED`.
     is_reserved: bool,
 }
 
@@ -64,7 +64,7 @@ impl FileTree {
         Self { client, bucket: Arc::from(bucket), root: Arc::from(root), owner, is_reserved: false }
     }
 
-    /// A tree in the reserved part of the same bucket, with one directory for each root.
+    /// The tree at `.meridian/<name>/<root>` in the same bucket.
     pub fn reserved(&self, name: &str) -> Self {
         Self { root: Arc::from(format!("{RESERVED}{name}/{}", self.root)), is_reserved: true, ..self.clone() }
     }
@@ -162,7 +162,7 @@ impl FileTree {
                 entries.push(Entry { name, found: self.file(head) });
             }
         }
-        // A name that is empty or has a slash comes from keys with `//`, which no path leads to.
+        // Keys with `//` yield names that are empty or contain a slash. No path can reach them.
         entries.retain(|entry| !entry.name.is_empty() && !entry.name.contains('/'));
         entries.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(entries)
@@ -214,8 +214,8 @@ impl FileTree {
         self.client.delete(&self.bucket, &format!("{}/", self.key(path)?)).await
     }
 
-    /// Renames a file or directory. A file replaces a file, a directory an empty directory. `is_new`: nothing may be
-    /// replaced.
+    /// Renames a file or directory. A file may replace a file, and a directory may replace an empty directory. With
+    /// `is_new`, nothing is replaced.
     ///
     /// # Errors
     /// `NotFound`, `Exists`, `IsDirectory`, `NotDirectory`, `NotEmpty`. After an error, a directory may be partly
@@ -308,7 +308,7 @@ impl FileTree {
         self.client.set_metadata(&self.bucket, &self.key(path)?, &metadata).await.map(drop)
     }
 
-    /// Calls `change`, which removes its key, for all keys below a directory. Returns their number.
+    /// Calls `change` for each key below a directory, and returns the number of keys. `change` must remove the key.
     async fn for_all_below<F: Future<Output = Result<(), FileError>>>(
         &self,
         path: &str,
@@ -323,7 +323,7 @@ impl FileTree {
                 return Ok(count);
             }
             if count > 0 {
-                tracing::info!(directory = prefix, files = count, "the rename of a large directory goes on");
+                tracing::info!(directory = prefix, files = count, "still renaming a large directory");
             }
             count += objects.len();
             let changes = objects.into_iter().map(|(key, _)| change(key));
@@ -331,8 +331,8 @@ impl FileTree {
         }
     }
 
-    /// Call before a file leaves a directory. A directory without an object of its own would disappear with its last
-    /// file.
+    /// Creates the marker object of the parent directory if it is missing. Call this before a file leaves a directory:
+    /// without the marker, the directory would disappear with its last file.
     ///
     /// # Errors
     /// The errors of S3 requests.
@@ -360,7 +360,7 @@ impl FileTree {
         }
     }
 
-    /// The object of a directory, if it has one.
+    /// The marker object of a directory, if it has one.
     async fn marker(&self, path: &str) -> Result<Option<ObjectHead>, FileError> {
         let key = if path.is_empty() { self.root.to_string() } else { format!("{}/", self.key(path)?) };
         if key.is_empty() {
@@ -385,7 +385,7 @@ impl FileTree {
     }
 }
 
-/// The object that exists while a directory is renamed.
+/// The key of the record that exists while a directory is being renamed.
 fn rename_record(old: &str, new: &str) -> String {
     format!("{RESERVED}renames/{}", hex::encode(Sha256::digest(format!("{old}\0{new}"))))
 }

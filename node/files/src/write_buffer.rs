@@ -1,4 +1,4 @@
-//! Lets writers wait for the write budget.
+//! Limits the memory for buffered writes: a writer waits until the write budget has room for its bytes.
 //!
 //! Invariant: a `Reservation` releases its bytes when it is dropped, wherever that happens: after an upload, a
 //! truncate, an error, or when the future that waits for it is cancelled.
@@ -36,7 +36,7 @@ impl WriteBuffer {
     pub fn try_reserve(&self, bytes: u64) -> Option<Reservation> {
         let grant = self.0.lock().budget.request(bytes);
         let reservation = Reservation { buffer: self.clone(), id: grant.id() };
-        matches!(grant, Grant::Now(_)).then_some(reservation) // dropping the other one withdraws the request
+        matches!(grant, Grant::Now(_)).then_some(reservation) // if not granted, the drop withdraws the request
     }
 
     /// Waits until `bytes` are reserved.
@@ -66,7 +66,7 @@ impl WriteBuffer {
         self.0.lock().budget.limit_bytes()
     }
 
-    /// Whether writers wait.
+    /// Whether any writer is waiting for a reservation.
     pub fn is_contended(&self) -> bool {
         self.0.lock().budget.waiting() > 0
     }

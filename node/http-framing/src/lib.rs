@@ -1,6 +1,7 @@
 //! Follows the framing of HTTP/1.1 requests on a connection and detects anything that lets two parsers disagree about
 //! where a request ends (request smuggling): a bare line feed, a folded header, two lengths, a length together with an
-//! encoding, a length or an encoding that is not in its plainest form. Also detects heads that are too long.
+//! encoding, a length or an encoding that is not in its plainest form. Also detects request heads (request line and
+//! headers) that are too long.
 //!
 //! hyper tolerates some of these; RFC 9112 §2.2, §5.2 and §6.3 allow refusing all of them. This crate only observes:
 //! it parses nothing of a request but its framing, and leaves everything else to hyper.
@@ -9,8 +10,8 @@
 //! connection, and framing that can't be followed is refused. HTTP/2, which can start only with the first line of a
 //! connection, has no such framing and passes through.
 
-/// The longest line whose content matters here; of longer ones only the start is kept. A length or an encoding in a
-/// longer line is padded, and refused.
+/// Only this many bytes of a line are kept. A `Content-Length` or `Transfer-Encoding` line can be longer only if it is
+/// padded, and is then refused.
 const LINE_KEPT_MAX: usize = 128;
 /// The largest request line and headers together. Signed headers take 8 KiB, a key and a presigned query a few more.
 pub const HEAD_SIZE_MAX: usize = 32 << 10;
@@ -54,7 +55,7 @@ enum State {
 pub struct Framing {
     state: State,
     line: Vec<u8>,
-    /// The last byte of the line that is kept; none at the start of a line.
+    /// The last byte received of the incomplete line; `None` at the start of a line.
     last_byte: Option<u8>,
     length: Option<u64>,
     encoded: bool,
@@ -95,12 +96,12 @@ impl Framing {
         self.head_size
     }
 
-    /// Follows the next bytes, and marks control characters in header lines as unreadable: hyper would close the
-    /// connection for one without a response, while S3 reports what is wrong with that header. A marked byte is never
-    /// read as text.
+    /// Processes the next bytes of the connection. Marks control characters in header lines by setting their high bit.
+    /// Otherwise hyper would close the connection without a response, whereas S3 reports what is wrong with the header.
+    /// A marked byte is never read as text.
     ///
     /// # Errors
-    /// The violation, and how many of `bytes` are before the line feed that completed it.
+    /// The violation, and the offset in `bytes` of the line feed that ends the offending line.
     pub fn feed(&mut self, bytes: &mut [u8]) -> Result<(), (usize, Violation)> {
         let mut at = 0;
         while at < bytes.len() {
@@ -246,8 +247,8 @@ fn is_unreadable(byte: u8) -> bool {
     is_control & (byte != 0) & (byte != b'\t') & (byte != b'\n') & (byte != b'\r')
 }
 
-/// The hexadecimal digits at the start of a line, before an extension. If only the start of a line is kept, it has
-/// either an extension within it or too many digits.
+/// Parses the hexadecimal size at the start of a chunk line, before any extension. A truncated line is enough for this:
+/// either the extension begins in the kept part, or the size has too many digits.
 fn chunk_size(line: &[u8]) -> Option<u64> {
     let end = line.iter().position(|byte| !byte.is_ascii_hexdigit()).unwrap_or(line.len());
     let is_ended = line.get(end).is_none_or(|byte| matches!(byte, b';' | b' ' | b'\t'));
@@ -370,7 +371,7 @@ mod tests {
                 }
                 from = to;
             }
-            let (at, violation) = found.expect("the last request is bad");
+            let (at, violation) = found.expect("the last request was not refused");
             prop_assert_eq!((violation, framing.heads()), (Violation::DuplicateLength, 3));
             prop_assert_eq!(at, text.len() - 3);
         }

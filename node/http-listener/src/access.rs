@@ -1,7 +1,8 @@
 //! The access log: one line of JSON for each request at the client ports, written by its own thread.
 //!
-//! Invariants: a request never waits for the log: a record that finds the queue full is dropped and counted; no secret
-//! of a query is written (`redacted`), and of the headers only the user agent; a line is at most a few KiB long.
+//! Invariants: a request never waits for the log. If the queue is full, the record is dropped and counted. Secrets in a
+//! query are not written (`redacted`), and the only header that is written is the user agent. A line is at most a few
+//! KiB long.
 //!
 //! If the file was renamed or removed, a new one is created within `LOOK_INTERVAL`, and at once at SIGHUP, so that logs
 //! can be rotated.
@@ -109,8 +110,8 @@ impl AccessLog {
         }
     }
 
-    /// Checks the path at each SIGHUP, for as long as the future is polled. SIGHUP ends a process that does not poll
-    /// it.
+    /// Checks for a rotated file at each SIGHUP, for as long as the future is polled. Without this handler, SIGHUP
+    /// terminates the process.
     pub async fn follow(&self) {
         match signal(SignalKind::hangup()) {
             Ok(mut hangups) => {
@@ -184,7 +185,7 @@ impl Writer {
 
     fn flush(&mut self) {
         if let Err(failure) = self.file.flush() {
-            tracing::warn!(%failure, log = %self.path.display(), "write the access log");
+            tracing::warn!(%failure, log = %self.path.display(), "can't write the access log");
         }
     }
 
@@ -196,7 +197,7 @@ impl Writer {
         }
         match open(&self.path) {
             Ok(file) => self.file = file,
-            Err(failure) => tracing::warn!(%failure, log = %self.path.display(), "open the access log again"),
+            Err(failure) => tracing::warn!(%failure, log = %self.path.display(), "can't reopen the access log"),
         }
     }
 }

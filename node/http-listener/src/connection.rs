@@ -23,7 +23,7 @@ impl Connection {
     /// Call this when a request on this connection was authenticated: the connection is then no longer closed to make
     /// room for others.
     ///
-    /// Returns false when the port is full except for the part reserved for administrators.
+    /// Returns false if the only free connection slots of the port are reserved for administrators.
     #[must_use]
     pub fn authenticated(&self, is_admin: bool) -> bool {
         self.place.as_ref().is_none_or(|place| place.keep(is_admin))

@@ -1,4 +1,4 @@
-//! Counters of a listener and of its certificate, for metrics: all but `connections` only grow.
+//! Counters of a listener and of its certificate, for metrics. `connections` is a gauge; the others only increase.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,7 +9,7 @@ pub struct ListenerCounts {
     pub connections: AtomicU64,
     /// Connections above the limit.
     pub connections_refused: AtomicU64,
-    /// Connections that were closed at the limit to make room for newer ones: no request on them was authenticated.
+    /// Unauthenticated connections that were closed at the limit to make room for newer ones.
     pub connections_evicted: AtomicU64,
     pub handshakes_ok: AtomicU64,
     /// The client did not use TLS, shared no version or cipher suite with us, or does not trust the certificate.

@@ -5,7 +5,7 @@
 //! hyper sends the 400: at a violation the guard passes it a line that no parser accepts, instead of the client's
 //! bytes, and then the end of the stream.
 //!
-//! Invariants: no byte of a request from the violation on reaches hyper.
+//! Invariants: after a violation, no further byte of the client reaches hyper.
 
 use std::future::Future;
 use std::io;
@@ -20,20 +20,20 @@ use tokio::time::{Instant, Sleep};
 
 use crate::places::Place;
 
-/// No header name may contain NUL.
+/// Passed to hyper after a violation. hyper refuses it, because no header name may contain NUL.
 const POISON: &[u8] = b"\r\n\0\r\n\r\n";
 
-/// `S` with its framing checked and its stalls limited.
+/// Wraps the stream `S`, checks the framing of its requests, and fails reads and writes that stall.
 pub(crate) struct HeadGuard<S> {
     stream: S,
     framing: Framing,
-    /// The rest of what hyper gets instead of the client's bytes; `Some` from a violation on.
+    /// The part of `POISON` that hyper has not read yet; `None` until there is a violation.
     poison: Option<&'static [u8]>,
     /// Runs until the first request's head is complete. hyper's own timer covers the later ones, but not the time in
     /// which it distinguishes HTTP/1 from HTTP/2.
     first_head: Option<Pin<Box<Sleep>>>,
     write_stall: Stall,
-    /// The connection's place, which accounts for the bytes of an unfinished head.
+    /// The connection's slot (see `places`). The bytes of an incomplete request head are charged to it.
     place: Arc<Place>,
     held: usize,
 }
@@ -142,7 +142,8 @@ impl Stall {
         if self.is_over(cx) { Poll::Ready(Err(io::ErrorKind::TimedOut.into())) } else { Poll::Pending }
     }
 
-    /// Call this whenever there is no progress: the time runs from the first call after `reset`.
+    /// Whether the time limit has passed. Call this whenever there is no progress: the first call after `reset` starts
+    /// the timer.
     pub fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
         let limit = self.limit;
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));

@@ -2,8 +2,8 @@
 //! others, and in total, with a reserve for administrators.
 //!
 //! Invariants: a key without a running request has no entry, so the table is never longer than the number of running
-//! requests; a place is released exactly once, with its permit. Places are taken after the signature was verified, so
-//! no client can use up another client's places.
+//! requests; a request slot is released exactly once, when its permit is dropped. Slots are taken after the signature
+//! was verified, so no client can use up another client's slots.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// The most authenticated requests at both client ports, from the verified signature to the end of the response's body.
-/// An HTTP/2 connection carries many.
+/// The most authenticated requests at both client ports together. A request counts from the verification of its
+/// signature to the end of the response's body. One HTTP/2 connection can carry many requests.
 pub const REQUESTS_MAX: usize = 16_384;
-/// One in this many is reserved for administrators.
+/// One in this many request slots is reserved for administrators.
 const RESERVED_PART: usize = 64;
 
 /// Counts running requests by access key.
@@ -24,7 +24,7 @@ pub struct KeyLimits {
     max: Option<usize>,
     all_max: usize,
     running: Mutex<AllRunning>,
-    /// Requests refused because all places were taken.
+    /// Requests refused because all slots were taken.
     pub refused: AtomicU64,
 }
 
@@ -41,7 +41,7 @@ struct Running {
     count: usize,
 }
 
-/// The place of one running request.
+/// The slot of one running request.
 #[derive(Debug)]
 pub struct KeyPermit {
     limits: Arc<KeyLimits>,
@@ -55,13 +55,13 @@ impl Default for KeyLimits {
 }
 
 impl KeyLimits {
-    /// At most `max` requests of one key at once, 0 for no limit, and `all_max` of all keys.
+    /// Allows `max` concurrent requests per access key (0: no limit), and `all_max` in total.
     pub fn new(max: usize, all_max: usize) -> Self {
         let (running, refused) = (Mutex::default(), AtomicU64::new(0));
         Self { max: (max > 0).then_some(max), all_max, running, refused }
     }
 
-    /// Takes a place for a request of this key; none when all are taken.
+    /// Takes a slot for a request of this access key; `None` if all slots are taken.
     pub fn acquire(self: &Arc<Self>, access_key: &str, is_admin: bool) -> Option<KeyPermit> {
         let mut running = self.running.lock();
         let AllRunning { count, keys } = &mut *running;
@@ -89,7 +89,7 @@ impl KeyLimits {
 }
 
 impl KeyPermit {
-    /// The access key that holds the place.
+    /// The access key that holds the slot.
     pub fn access_key(&self) -> &str {
         &self.access_key
     }
@@ -121,7 +121,7 @@ mod tests {
         drop(first);
         assert!(acquire("a").is_some());
         drop(second);
-        assert!(limits.running.lock().keys.is_empty(), "nothing is remembered");
+        assert!(limits.running.lock().keys.is_empty(), "an idle key still has an entry");
         let endless = Arc::new(KeyLimits::new(0, REQUESTS_MAX));
         let many: Vec<_> = (0..10_000).filter_map(|_| endless.acquire("a", false)).collect();
         assert_eq!(many.len(), 10_000);

@@ -1,12 +1,12 @@
 //! What the client ports (S3, REST) share: accepting connections within limits, TLS with certificates that are reloaded
-//! while it serves, the guard over a connection's bytes, the access log, limits by access key, and the small capacity
-//! for clients that are not authenticated yet.
+//! without a restart, checks of the HTTP framing, the access log, limits per access key, and tight limits for clients
+//! that are not authenticated yet.
 //!
 //! The path of a connection: `listener` (accept, limits) → `tls` (handshake, if configured) → `head_guard` (framing on
 //! the wire) → hyper (HTTP/1.1 and HTTP/2) → `requests` (one log line per request) → the gateway's handler.
 //!
-//! It depends on no gateway, does not interpret requests and reads no configuration file. It does not serve the ports
-//! between nodes (mutual TLS).
+//! This crate depends on no gateway, does not interpret requests and reads no configuration file. It does not serve the
+//! ports between nodes (mutual TLS).
 
 mod access;
 mod connection;

@@ -5,7 +5,8 @@
 //! broken pipe. So the sending half is closed first, and the remaining input is read and discarded for a while (RFC
 //! 9112 §9.6).
 //!
-//! It does not decide when to do so: the code that responds reports through `UnreadBody` that a body was left unread.
+//! This module does not decide when to linger: the code that responds reports through `UnreadBody` that a body was left
+//! unread.
 //!
 //! Invariants: after `LINGER_TIME_MAX` or `LINGER_SIZE_MAX` bytes the connection ends, whatever the client does;
 //! nothing that is read is kept; a connection without an unread body ends at once.
@@ -45,7 +46,7 @@ impl UnreadBody {
     }
 }
 
-/// `S`, closed after a delay when a body was left unread.
+/// Wraps the stream `S`, and delays its close if a body was left unread.
 #[derive(Debug)]
 pub struct Linger<S> {
     stream: S,
@@ -56,7 +57,7 @@ pub struct Linger<S> {
 #[derive(Debug)]
 enum End {
     NotYet,
-    /// Our half is closed; the client's is read until this time, and for this many bytes more.
+    /// The sending half is closed. Input is discarded until the timer `until` fires or `left` more bytes were read.
     Draining {
         until: Pin<Box<Sleep>>,
         left: u64,
@@ -188,7 +189,7 @@ mod tests {
     #[tokio::test]
     async fn without_lingering_such_a_client_reads_nothing() {
         let (response, _) = exchange(32 << 20, false, true).await;
-        assert!(response.is_err(), "without waiting for the unread body the response is lost");
+        assert!(response.is_err(), "the response arrived even without lingering");
     }
 
     #[tokio::test]

@@ -1,10 +1,10 @@
 //! The accept loop of a client port: limits, the TLS handshake, hyper (HTTP/1.1, and HTTP/2 by ALPN or with prior
 //! knowledge), and shutdown.
 //!
-//! Invariants: at most `connections_max` connections, and at most `handshakes_max` handshakes whose client has sent its
-//! hello, at once; the oldest of them make room for newer ones until their clients are authenticated. A failure of one
-//! connection does not affect others. After the shutdown future resolves no connection is accepted, and no task is left
-//! when `serve` returns.
+//! Invariants: at most `connections_max` connections are open, and at most `handshakes_max` handshakes are past the
+//! client's hello. At either limit, the oldest unauthenticated one is closed to make room for a new one. A failure of
+//! one connection does not affect others. After the shutdown future resolves no connection is accepted, and no task is
+//! left when `serve` returns.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -51,11 +51,11 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// One in this many connections is reserved for administrators.
 const RESERVED_PART: usize = 64;
-/// The most bytes of incomplete request heads, over all connections without an authenticated request.
+/// The most bytes of incomplete request heads, summed over all connections without an authenticated request.
 const HEADS_SIZE_MAX: usize = 16 << 20;
 /// Bytes of responses that the kernel buffers for a connection: without a limit it uses megabytes for each slow client.
 const UNSENT_BYTES: u32 = 128 << 10;
-/// Encrypted bytes of responses that are buffered in addition: two records.
+/// Encrypted response bytes that rustls buffers in addition to `UNSENT_BYTES`: two TLS records.
 const TLS_UNSENT_BYTES: usize = 32 << 10;
 
 /// Limits of one port. Anything above them is refused or closed.
@@ -109,7 +109,7 @@ pub struct Listener {
     /// A complete response for a connection above the limit when all others are authenticated; sent only without TLS.
     pub refusal: &'static [u8],
     pub counts: Arc<ListenerCounts>,
-    /// The log that gets a line for each request.
+    /// The access log, which gets one line per request.
     pub access: Option<Arc<AccessLog>>,
 }
 
@@ -122,8 +122,8 @@ struct Shared<H> {
 }
 
 impl Listener {
-    /// Serves `socket` with `handler`, which finds its `Connection` in a request's extensions, until `shutdown`
-    /// resolves. Then it lets running requests end within the limit.
+    /// Serves `socket` with `handler` until `shutdown` resolves. Running requests then have `shutdown_timeout` to
+    /// finish. Each request carries its `Connection` in its extensions.
     pub async fn serve<H, F, B>(self, socket: TcpListener, handler: H, shutdown: impl Future<Output = ()>)
     where
         H: Fn(Request<RequestBody>, Peer) -> F + Send + Sync + 'static,
@@ -176,13 +176,13 @@ impl Listener {
                     }
                 },
                 Err(failure) => {
-                    tracing::warn!(port = name, %failure, "accept a connection");
+                    tracing::warn!(port = name, %failure, "can't accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
         drop(socket);
-        stop.send_replace(true); // handshakes end now; each holds a watcher
+        stop.send_replace(true); // abort handshakes: their watchers would delay the graceful shutdown
         if tokio::time::timeout(shutdown_timeout, graceful.shutdown()).await.is_err() {
             tracing::warn!(port = name, connections = tasks.len(), "requests still ran at shutdown and were cut off");
         }
@@ -222,8 +222,10 @@ where
             let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
             let Some((_place, eviction)) = self.handshakes.enter() else { return Ok(None) };
             tokio::select! {
-                accepted = hello.into_stream_with(tls.config(), |session| session.set_buffer_limit(Some(TLS_UNSENT_BYTES))) =>
-                    accepted.map(Some),
+                accepted = hello.into_stream_with(
+                    tls.config(),
+                    |session| session.set_buffer_limit(Some(TLS_UNSENT_BYTES)),
+                ) => accepted.map(Some),
                 () = eviction.evicted() => Ok(None),
             }
         };
@@ -240,7 +242,7 @@ where
             }
             Ok(Ok(None)) => {
                 add_one(&counts.handshakes_refused);
-                tracing::warn!(port = name, "a TLS handshake made room for another one: the limit is reached");
+                tracing::warn!(port = name, "too many TLS handshakes in progress; closed the oldest one");
                 None
             }
             Ok(Err(failure)) => {
@@ -299,7 +301,7 @@ where
     }
 }
 
-/// HTTP/2 names the host in the target of a request; signatures call it `host`.
+/// Copies the `:authority` of an HTTP/2 request to the `host` header, which request signatures cover.
 fn name_host<B>(request: &mut Request<B>) {
     if request.version() != Version::HTTP_2 || request.headers().contains_key(header::HOST) {
         return;

@@ -16,7 +16,7 @@ impl TlsVersion {
         if version == Some(ProtocolVersion::TLSv1_3) { Self::V1_3 } else { Self::V1_2 }
     }
 
-    /// The version that `name` returns this name for.
+    /// Parses the name of a version: the inverse of `name`.
     pub fn named(name: &str) -> Option<Self> {
         [Self::V1_2, Self::V1_3].into_iter().find(|version| version.name() == name)
     }

@@ -1,9 +1,10 @@
-//! Places for clients that are not authenticated yet: connections, TLS handshakes, requests whose signature is still to
-//! be verified. Both their number and the bytes held for them are small.
+//! Limits the resources of clients that are not authenticated yet. A place is a slot for one connection, one TLS
+//! handshake, or one request whose signature is still to be verified. The number of places and the bytes buffered for
+//! them are both tightly limited.
 //!
 //! An honest client needs such a place for about a round trip. So when all places or all bytes are taken, the oldest
-//! place is evicted: no client can keep others out by holding places. A connection keeps its place until it ends once a
-//! request on it was authenticated.
+//! place is evicted: no client can keep others out by holding places. Once a request on a connection is authenticated,
+//! the place is *kept*: it stays with the connection until that ends.
 //!
 //! Invariants: at most `max` places; a kept place is never evicted; only administrators can keep the last `reserved`
 //! places; the bytes of all places that are not kept stay within `bytes_max`.
@@ -30,7 +31,7 @@ pub struct PlaceLimits {
     pub reserved: usize,
 }
 
-/// See the module.
+/// A pool of places. See the module documentation.
 #[derive(Debug)]
 pub struct Places {
     limits: PlaceLimits,
@@ -84,7 +85,7 @@ impl Places {
         Self::new(PlaceLimits { max: REQUESTS_MAX, bytes_max: REQUESTS_SIZE_MAX, reserved: 0 })
     }
 
-    /// Takes a place, evicting the oldest one if necessary; none if all are kept.
+    /// Takes a place, evicting the oldest one if necessary. Returns `None` if all places are kept.
     pub fn enter(self: &Arc<Self>) -> Option<(Place, Eviction)> {
         let (evict, evicted) = oneshot::channel();
         let mut taken = self.taken.lock();
@@ -117,9 +118,9 @@ impl Places {
 }
 
 impl Place {
-    /// Sets how many bytes are held in this place. Older places are evicted until they fit.
+    /// Sets how many bytes are held in this place. The oldest other places are evicted until the bytes fit.
     ///
-    /// Returns false when they can't fit, or the place was evicted.
+    /// Returns false if the bytes exceed the limit of the whole pool, or the place was evicted.
     pub fn hold(&self, bytes: usize) -> bool {
         if self.kept.load(Ordering::Relaxed) {
             return true;
@@ -137,7 +138,7 @@ impl Place {
 
     /// Keeps the place until it is dropped, because its holder was authenticated.
     ///
-    /// Returns false when only administrators may keep another one, or the place was evicted.
+    /// Returns false if the remaining places are reserved for administrators, or this place was evicted.
     pub fn keep(&self, is_admin: bool) -> bool {
         if self.kept.load(Ordering::Relaxed) {
             return true;
@@ -207,13 +208,13 @@ mod tests {
         let places = places(3, 0, 1);
         let all: Vec<_> = (0..3).map(|_| places.enter().unwrap()).collect();
         assert!(all[0].0.keep(false) && all[0].0.keep(false) && all[1].0.keep(false));
-        assert!(!all[2].0.keep(false), "the last one");
+        assert!(!all[2].0.keep(false), "the last place is reserved for administrators");
         let (newer, newer_lost) = places.enter().unwrap();
         assert!(newer.keep(true));
         assert!(places.enter().is_none(), "all are kept");
         let lost: Vec<bool> = all.into_iter().map(|(_, lost)| is_evicted(lost)).collect();
         assert_eq!((lost, is_evicted(newer_lost)), (vec![false, false, true], false));
-        assert!(places.enter().is_some(), "they were dropped");
+        assert!(places.enter().is_some(), "dropped places must be free again");
     }
 
     #[test]

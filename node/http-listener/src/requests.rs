@@ -2,8 +2,8 @@
 //! bytes, and its line in the access log once the response has been sent.
 //!
 //! Invariants: each request has exactly one line, even if the client disconnects before or during the response; what
-//! the note holds (`AccessNote::held`) is released when the response's body ends, and not before; of a body that is
-//! sent in pieces, at most one waits to be sent.
+//! the note holds (`AccessNote::held`) is released when the response's body ends, and not before; at most one piece of
+//! a response's body waits to be sent.
 
 use std::any::Any;
 use std::hash::{BuildHasher, RandomState};
@@ -60,7 +60,7 @@ pub struct AccessNote {
     pub error_code: Option<String>,
     /// 32 hex digits. Set if the request is traced, here or by its client.
     pub trace_id: Option<String>,
-    /// Released once the response's body has ended, such as a place among the running requests.
+    /// A resource that is released once the response's body has ended, such as the request's `KeyPermit`.
     pub held: Option<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -149,7 +149,7 @@ impl Entry {
         (entry, Metered { body, bytes: bytes_in, idle })
     }
 
-    /// Follows a response to its end.
+    /// Wraps the response, so that the request is logged and its resources are released when the body ends.
     pub fn follow<B: Body>(mut self, mut response: Response<B>) -> Response<ResponseBody<B>> {
         let note = response.extensions_mut().remove::<AccessNote>().unwrap_or_default();
         self.held = note.held;
@@ -233,8 +233,8 @@ impl<B> Drop for ResponseBody<B> {
     }
 }
 
-/// Signals when a piece of a response has been sent. hyper takes pieces ahead of a slow client, each of which would
-/// hold memory.
+/// Signals when a piece of a response has been sent. Without this, hyper would read ahead of a slow client, and each
+/// waiting piece would hold memory.
 #[derive(Default)]
 struct Unsent {
     is_sent: AtomicBool,
@@ -242,7 +242,7 @@ struct Unsent {
 }
 
 impl Unsent {
-    /// Returns the same bytes, which signal `unsent` when they are dropped.
+    /// Wraps `bytes` so that dropping them signals `unsent`.
     fn watch(unsent: &Arc<Self>, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Watched { bytes, unsent: Arc::clone(unsent) })
     }

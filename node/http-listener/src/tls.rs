@@ -2,8 +2,9 @@
 //! they change.
 //!
 //! The files are checked every few seconds and at SIGHUP. New connections get the new certificate, open ones continue.
-//! A pair that can't be used (one file written before the other, a key of another certificate, a key that other users
-//! can read) changes nothing: it is logged and counted once, and checked again when a file changes again.
+//! A certificate and key that can't be used are ignored: for example, only one of the files was renewed, the key
+//! belongs to another certificate, or other users can read the key. The failure is logged and counted once, and the
+//! pair is checked again when a file changes.
 //!
 //! Invariants: a handshake sees one certificate with its own key; a name that no certificate covers gets the first one;
 //! the files are read whole within `FILE_SIZE_MAX`.
@@ -30,7 +31,7 @@ use crate::counts::{TlsCounts, add_one};
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// The largest file that is read: a chain of certificates takes a few KiB.
 const FILE_SIZE_MAX: u64 = 1 << 20;
-/// The most identities of a port.
+/// The most identities (a certificate with its key) of one port.
 const IDENTITIES_MAX: usize = 64;
 /// The HTTP versions offered, in order of preference (RFC 7301).
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -40,13 +41,13 @@ const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 pub enum TlsFileError {
     #[error("read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    #[error("{} has more than {FILE_SIZE_MAX} bytes, which no certificate has", path.display())]
+    #[error("{} has more than {FILE_SIZE_MAX} bytes, too large for a certificate or key", path.display())]
     TooLarge { path: PathBuf },
     #[error("{} can be read by others; chmod 600 it", path.display())]
     Exposed { path: PathBuf },
     #[error("{} is not {expected} in PEM form", path.display())]
     Pem { path: PathBuf, expected: &'static str },
-    #[error("more than {IDENTITIES_MAX} certificates: put names together in one")]
+    #[error("more than {IDENTITIES_MAX} certificates; use certificates that cover several names")]
     TooMany,
     #[error("{} and {} do not make a server's identity: {source}", certificate.display(), key.display())]
     Pair { certificate: PathBuf, key: PathBuf, source: rustls::Error },
@@ -79,13 +80,13 @@ struct Stamp {
 pub struct ClientTls {
     files: Vec<IdentityFiles>,
     current: RwLock<Arc<ServerConfig>>,
-    /// The files that were read last, whether usable or not.
+    /// The stamps of the files at the last load, whether it succeeded or not.
     seen: Mutex<Vec<[Option<Stamp>; 2]>>,
     pub counts: TlsCounts,
 }
 
 impl ClientTls {
-    /// Reads an identity and those for further names.
+    /// Loads the default identity `first`, and the identities for further server names.
     ///
     /// # Errors
     /// `TlsFileError`, which names the file.
@@ -118,24 +119,27 @@ impl ClientTls {
             Ok(config) => {
                 *self.current.write() = Arc::new(config);
                 add_one(&self.counts.reloaded);
-                tracing::info!(certificate = %self.files[0].certificate.display(), "clients get new certificates");
+                tracing::info!(certificate = %self.files[0].certificate.display(), "reloaded the TLS certificates");
                 true
             }
             Err(failure) => {
                 add_one(&self.counts.reload_failed);
-                tracing::error!(%failure, "a changed certificate is of no use; those before are served on");
+                tracing::error!(%failure, "a changed certificate is of no use; the previous ones stay in use");
                 false
             }
         }
     }
 
-    /// Checks the files for as long as the future is polled: every `LOOK_INTERVAL`, and at SIGHUP regardless of their
-    /// times.
+    /// Checks the files for as long as the future is polled: every `LOOK_INTERVAL`, and at SIGHUP even if they look
+    /// unchanged.
     pub async fn follow(self: Arc<Self>) {
         let mut hangups = match signal(SignalKind::hangup()) {
             Ok(hangups) => Some(hangups),
             Err(failure) => {
-                tracing::warn!(%failure, "can't listen for SIGHUP; certificate files are reloaded when their times change");
+                tracing::warn!(
+                    %failure,
+                    "can't listen for SIGHUP; certificate files are reloaded when their times change"
+                );
                 None
             }
         };
@@ -343,7 +347,7 @@ mod tests {
         assert!(!tls.look(false) && Arc::ptr_eq(&first, &config(&tls)));
         assert!(!tls.look(false));
         let failed = || tls.counts.reload_failed.load(Ordering::Relaxed);
-        assert_eq!(failed(), 1, "it is logged once");
+        assert_eq!(failed(), 1, "the failure must be counted once");
         files.write(&certificate, &key);
         assert!(tls.look(false) && !Arc::ptr_eq(&first, &config(&tls)));
         assert!(tls.look(true), "SIGHUP reloads");

@@ -47,7 +47,11 @@ mod tests {
         assert_eq!(limited.reserve(now, 500), Some(now + Duration::from_millis(500)));
         assert_eq!(limited.reserve(now, 500), Some(now + Duration::from_secs(1)));
         let later = now + Duration::from_secs(9);
-        assert_eq!(limited.reserve(later, 1000), Some(later + Duration::from_secs(1)), "unused time is not saved up");
+        assert_eq!(
+            limited.reserve(later, 1000),
+            Some(later + Duration::from_secs(1)),
+            "unused time must not be saved up"
+        );
         assert_eq!(Bandwidth::new(0).reserve(now, 1 << 40), None);
     }
 }

@@ -26,7 +26,7 @@ use crate::verified::{Expected, verified};
 
 /// Maximum number of versions on one page of a local listing (S3).
 const PAGE_MAX: usize = 1000;
-/// Versions of one page when only one key is of interest.
+/// The page size for listing the versions of a single key.
 const PAGE_OF_KEY: usize = 50;
 /// The largest object that one request can write back (S3).
 const WRITE_BACK_SIZE_MAX: u64 = 5 << 30;
@@ -42,7 +42,7 @@ enum Opened {
 
 /// Copies between a bucket and its source.
 pub struct Copier {
-    /// Local objects only, without those that exist only at the source.
+    /// Access to local objects. Reads through this handle never query the source.
     pub objects: Objects,
     pub source: Arc<Source>,
     pub bucket: Arc<BucketRow>,
@@ -64,7 +64,7 @@ enum CopyError {
 impl Copier {
     pub async fn perform(&self, key: &str, step: &Step) -> Done {
         let done = match key.parse::<ObjectKey>() {
-            Err(error) => Err(CopyError::Skipped(format!("no key of Meridian: {error}"))),
+            Err(error) => Err(CopyError::Skipped(format!("not a valid key in Meridian: {error}"))),
             Ok(key) => match step {
                 Step::Import { source, slot } => self.import(&key, source, *slot).await,
                 Step::Remove { version } => self.remove(&key, *version).await,
@@ -96,7 +96,8 @@ impl Copier {
             Some("null") => source.iter().find(|version| version.id.is_none()),
             Some(id) => source.iter().find(|version| version.id.as_deref() == Some(id)),
         };
-        // Passes import the other versions and remove deleted ones, within their limit.
+        // Import only the wanted version. The other versions are left to the background passes, and so are removals,
+        // which the passes limit.
         for step in reconcile(&source, &here, false) {
             let Step::Import { source, slot } = step else { continue };
             if Some(&source) != wanted {
@@ -114,7 +115,8 @@ impl Copier {
 
     async fn import(&self, key: &ObjectKey, version: &SourceVersion, slot: ImportedSlot) -> Result<Done, CopyError> {
         match self.import_with(key, version, slot, false).await {
-            // Not all parts had the size of the first two.
+            // The part sizes were inferred from the first two parts, and may be wrong. Retry with the size of each part
+            // from the source.
             Err(CopyError::Here(ObjectError::BadDigest)) if version.is_in_parts() => {
                 self.import_with(key, version, slot, true).await
             }
@@ -174,7 +176,7 @@ impl Copier {
             None => None,
         };
         let has_checksum = head.checksum.as_ref().is_some_and(|checksum| !checksum.composite);
-        // A checksum over all bytes is better than a guess.
+        // If there is a checksum over all bytes, verify that instead of an ETag with guessed part sizes.
         let is_guess = parts.as_ref().is_some_and(|parts| parts.certainty == Certainty::Guessed);
         let parts = parts.filter(|_| !is_guess || !has_checksum);
         let is_said = md5.is_some() && (parts.is_some() || !head.etag.contains('-'));
@@ -213,7 +215,8 @@ impl Copier {
         Ok(attributes)
     }
 
-    /// Removes a version that the source does not list even in a request for this key alone.
+    /// Removes a local version, but only if a second listing of this key alone confirms that the source no longer has
+    /// it.
     async fn remove(&self, key: &ObjectKey, version: VersionId) -> Result<Done, CopyError> {
         let versions = self.source.versions_of(key.as_str()).await?;
         let here = self.here_of(key.as_str()).await?;
@@ -231,8 +234,8 @@ impl Copier {
         }
     }
 
-    /// Writes the current object to the source. Unless it is newer than the source's object, the source's object must
-    /// be an earlier version from here.
+    /// Writes the current object to the source. Without `is_newer`, it overwrites only an earlier version that this
+    /// import wrote back.
     async fn write_back(&self, key: &ObjectKey, is_newer: bool) -> Result<Done, CopyError> {
         let request = GetRequest {
             bucket: self.bucket.name.clone(),
@@ -253,7 +256,7 @@ impl Copier {
             return Ok(Done::Unneeded);
         }
         if found.info.size > WRITE_BACK_SIZE_MAX {
-            let text = format!("{} bytes are too many to be written back in one request", found.info.size);
+            let text = format!("the object is too large to write back in one request: {} bytes", found.info.size);
             return Err(CopyError::Skipped(text));
         }
         let headers = headers_of(&found.info.attributes, format!("{}{stamp}", self.mark(key)));
@@ -267,7 +270,7 @@ impl Copier {
         Ok(Done::WrittenBack)
     }
 
-    /// Deletes the object at the source, under the same condition.
+    /// Deletes the object at the source, under the same condition as `write_back`.
     async fn delete_back(&self, key: &ObjectKey, is_newer: bool) -> Result<Done, CopyError> {
         if !is_newer && self.written_last(key).await?.is_none() {
             return Ok(Done::Unneeded);
@@ -290,8 +293,9 @@ impl Copier {
         head.written_back.as_deref()?.strip_prefix(&*self.mark(key))
     }
 
-    /// This mark and a stamp form the metadata of an object that this import writes to the source. A copy of the object
-    /// under another key counts as a client's object, and so does everything that an earlier import wrote back.
+    /// Identifies objects that this import wrote back: their `WRITTEN_BACK` metadata is this mark followed by a stamp.
+    /// The mark depends on the import and the key. So a copy under another key counts as a client's object, and so does
+    /// everything that an earlier import wrote back.
     fn mark(&self, key: &ObjectKey) -> String {
         let mut hasher = Hasher::new(ChecksumAlgorithm::Md5);
         hasher.update(format!("{}\n{}\n{key}", self.import, self.bucket.name).as_bytes());
@@ -307,7 +311,7 @@ impl Copier {
         Ok(found)
     }
 
-    /// Visits the keys here after `after` and up to `through`, in their order.
+    /// Visits the local keys after `after` and up to `through`, in their order.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -387,7 +391,8 @@ pub fn part_sizes(sizes: &[u64]) -> Vec<PartSize> {
     numbered.map(|(size, number)| PartSize { number, size: *size, checksum: None }).collect()
 }
 
-/// The finish for a body whose part sizes are only guessed. A mismatch means that the guess was wrong, not the bytes.
+/// Wraps the final check of a body whose part sizes are only guessed, so that a mismatch marks the body as unverified
+/// instead of failing. The mismatch means that the guess was wrong, not the bytes.
 fn lenient(finish: BodyFinish, is_checked: Arc<AtomicBool>) -> BodyFinish {
     Box::new(move || match finish() {
         Err(ObjectError::BadDigest) => {

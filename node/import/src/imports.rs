@@ -32,7 +32,7 @@ use crate::source::{Source, SourceError};
 
 /// The largest object that a read waits for. Larger ones are streamed from the source.
 const WAIT_SIZE_MAX: u64 = 8 << 20;
-/// How long a read waits for the source if it can also return something older.
+/// How long a read waits for the source if an older version exists here.
 const LOOK_WAIT: Duration = Duration::from_secs(3);
 /// How long a read waits for an object to be imported. After that, its bytes are streamed from the source.
 const BRING_WAIT: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ const DOWN_FOR: Duration = Duration::from_secs(5);
 const READS_IMPORTING_MAX: usize = 64;
 const RETRY_AFTER_S: u32 = 2;
 const OTHER_ORDER: &str =
-    "it lists so many keys in another order that they can be listed here only after the first pass of the import";
+    "it does not list in byte order, and has too many keys to sort; wait for the first pass of the import";
 
 /// A bucket with its source.
 pub(crate) struct Linked {
@@ -50,7 +50,7 @@ pub(crate) struct Linked {
     document: String,
     pub(crate) link: ImportLink,
     pub(crate) source: Arc<Source>,
-    /// The same source for reads, which the limit of the import does not slow down.
+    /// A client for the same source without the import's bandwidth limit, used for reads by clients.
     unlimited: Arc<Source>,
     down_until: Mutex<Option<Instant>>,
 }
@@ -63,7 +63,7 @@ pub struct Imports {
 }
 
 impl Imports {
-    /// Also enables reads through `objects` to query the import sources.
+    /// Also registers itself with `objects`, so that reads through `objects` query the import sources.
     pub fn new(objects: &Objects) -> Arc<Self> {
         let imports = Arc::new(Self {
             objects: objects.here_only(),
@@ -121,7 +121,7 @@ pub(crate) fn unavailable(error: impl std::fmt::Display) -> ObjectError {
 }
 
 impl Linked {
-    /// Runs a request to the source, unless it did not respond a moment ago.
+    /// Runs a request to the source. Fails at once if the source failed to respond within the last `DOWN_FOR`.
     async fn ask<T>(
         &self,
         wait: Duration,
@@ -140,7 +140,8 @@ impl Linked {
     }
 }
 
-/// Whether the source's object differs from the imported one. Times in heads have a resolution of one second.
+/// Whether the source's object differs from the imported one. The `Last-Modified` header has a resolution of one
+/// second.
 fn differs(here: &Here, head: &ObjectHead) -> bool {
     match here {
         Here::Written => false,
@@ -170,7 +171,7 @@ impl OldBytes for OldBody {
         let parts = parts_of(&self.source, version, count, self.size, true).await.map_err(unavailable)?;
         match parts.filter(|parts| parts.certainty == Certainty::Said) {
             Some(parts) => Ok(part_sizes(&parts.sizes)),
-            None => Err(unavailable("it does not say the parts of an object: read it without a part number")),
+            None => Err(unavailable("it does not report part sizes; read the object without a part number")),
         }
     }
 
@@ -211,7 +212,7 @@ impl Imports {
                 None => Some(None),
                 Some(VersionName::Original(id)) => Some(Some(id.clone())),
                 Some(VersionName::Own(VersionId::Null)) => Some(source.null_id().await?.map(str::to_owned)),
-                // A version whose own id can't be kept is identified by its slot.
+                // If the source's id of a version can't be kept, its id here derives from its slot.
                 Some(VersionName::Own(id)) => {
                     let versions = source.versions_of(key.as_str()).await?;
                     let mut slots = versions.iter().zip(slots(&versions, &[]));
@@ -249,7 +250,7 @@ impl Imports {
     ) -> Result<Option<ObjectHead>, ObjectError> {
         match linked.ask(wait, linked.source.head(key.as_str(), id)).await {
             Ok(head) => Ok(Some(head).filter(|head| differs(here, head))),
-            // Passes remove versions that were deleted at the source, and import delete markers. A response to HEAD
+            // Deletions and delete markers at the source are left to the background passes. A response to HEAD
             // does not show whether the object or the whole bucket is missing.
             Err(error) if error.is_missing() || error.is_delete_marker() => {
                 if *here == Here::Nothing && !linked.ask(wait, linked.source.has_bucket()).await.map_err(unavailable)? {
@@ -289,11 +290,12 @@ impl OldStore for Imports {
             if whole {
                 return brought.await.map(|()| There::Arrived).map_err(is_damaged);
             }
-            // The source may be slow, or another datacenter is the home of the bucket and accepts its writes.
+            // The import may time out on a slow source, or fail because the bucket's home is another datacenter. In
+            // both cases the object is streamed from the source below.
             match tokio::time::timeout(BRING_WAIT, brought).await {
                 Ok(Ok(())) => return Ok(There::Arrived),
                 Ok(Err(error @ ObjectError::BadDigest)) => return Err(is_damaged(error)),
-                Ok(Err(error)) => tracing::debug!(%error, key = key.as_str(), "read from the source, and not imported"),
+                Ok(Err(error)) => tracing::debug!(%error, key = key.as_str(), "import failed; reading from the source"),
                 Err(_) => tracing::debug!(key = key.as_str(), "the source sends an object slowly"),
             }
         }
@@ -377,8 +379,8 @@ struct VersionsThere {
     next: Option<String>,
 }
 
-/// The local data is complete enough once a whole pass has ended. Before that, a page without the source would miss
-/// keys.
+/// Handles a failed listing of the source. After one complete pass, the local data alone is good enough. Before that, a
+/// local listing would miss keys, so the request fails.
 fn without_source<T>(bucket: &BucketRow, error: SourceError) -> Result<Option<T>, ObjectError> {
     match progress_of(bucket).is_some_and(|progress| progress.complete_ms > 0) {
         true => {

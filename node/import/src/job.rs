@@ -4,15 +4,15 @@
 //! `step(now, event) → effects`, without clock and I/O; `worker` performs the effects and returns their results as
 //! events. The saved progress is all that a restart needs: the machine continues after the last finished key.
 //!
-//! Invariants: a page is finished only when all of its steps have ended, and a restart skips it only if that was saved;
-//! a pass with errors never ends an import; there is always one effect that returns an event, except when the machine
-//! has ended. Objects are removed only up to `REMOVALS_MAX`, because an empty source may also be a broken one. Once
-//! that limit was exceeded, they are removed only after an operator's decision.
+//! Invariants: a page is finished only when all of its steps have ended, and a restart skips a page only if its
+//! completion was saved; a pass with errors never ends an import; until the machine has ended, it always waits for the
+//! event of an effect, so it never stalls. Objects are removed only up to `REMOVALS_MAX`, because an empty source may
+//! also be a broken one. Once that limit was exceeded, they are removed only after an operator's decision.
 
 use crate::link::{Amount, ImportLink, ImportProgress};
 use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
 
-/// The pause between two passes, and its share of the duration of the last pass.
+/// The pause between two passes is the duration of the last pass divided by `PAUSE_SHARE`, within these bounds.
 const PAUSE_MS_MIN: u64 = 5_000;
 const PAUSE_MS_MAX: u64 = 600_000;
 const PAUSE_SHARE: u64 = 4;
@@ -42,7 +42,7 @@ pub struct Page {
     pub keys: Vec<KeyState>,
     /// The last key of the page; `None`: it is the last page.
     pub next: Option<String>,
-    /// After this key, more keys follow that exist only here and belong to the page.
+    /// Set if the page's key range has more local-only keys than fit. They continue after this key.
     pub here_next: Option<String>,
 }
 
@@ -192,7 +192,7 @@ impl Job {
             // The link was removed by an operator, or by this machine before a restart.
             return self.clean(now_ms);
         };
-        // An operator may have changed the link in the moment in which it was removed.
+        // The link exists, so the import continues. An operator's change may have raced with the removal of the link.
         (self.progress.cleaning, self.progress.finished) = (false, false);
         let is_new = self.progress.began_ms == 0;
         let has_failed = self.progress.last_errors + self.progress.held_removals > 0;
@@ -340,7 +340,7 @@ impl Job {
         Effect::Save
     }
 
-    /// A page of large objects takes hours, and the status must show progress in the meantime.
+    /// Saves intermediate progress for display, at most every `SAVE_MS`. A page of large objects can take hours.
     fn show(&mut self, now_ms: u64) -> Option<Effect> {
         if now_ms < self.progress.saved_ms.max(self.progress.began_ms) + SAVE_MS {
             return None;
@@ -351,7 +351,7 @@ impl Job {
         Some(Effect::Show(Box::new(ImportProgress { in_page, rate: *rate, saved_ms: *saved_ms, ..before.clone() })))
     }
 
-    /// Notes the speed since the progress was last stored, or since the pass began.
+    /// Computes the transfer rate since the progress was last stored, or since the pass began.
     fn measure(&mut self, now_ms: u64) {
         let (bytes, progress) = (self.progress.imported.bytes, &mut self.progress);
         let duration_ms = now_ms.saturating_sub(progress.saved_ms.max(progress.began_ms));

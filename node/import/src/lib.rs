@@ -8,8 +8,8 @@
 //! copier     one version: read, verify, store
 //! parts      the sizes of parts, to verify ETags
 //! source     the S3 client
-//! imports    reads and listings of what has not arrived, on every node
-//! listing    pages of the source in the order of bytes
+//! imports    reads and listings of objects that are not imported yet, on every node
+//! listing    pages of the source in byte order
 //! report     status and changes by operators
 //! minio      users, groups, policies and quotas from the files that MinIO exports
 //! ```

@@ -18,7 +18,7 @@ pub struct ImportLink {
     pub name: String,
     /// Such as `https://minio.example.com:9000`.
     pub endpoint: String,
-    /// The region of signatures.
+    /// The region used to sign requests.
     pub region: String,
     pub access_key: String,
     /// The bucket's name at the source.
@@ -26,9 +26,10 @@ pub struct ImportLink {
     /// The CA of an `https` endpoint; `None`: the system CAs of the nodes' machines.
     #[serde(default)]
     pub ca_pem: Option<String>,
-    /// The datacenter that copies. Every datacenter reads objects that are not imported yet from the source.
+    /// The datacenter that copies the objects. In every datacenter, objects that are not imported yet are read from the
+    /// source.
     pub datacenter: DatacenterId,
-    /// When the import began, since 1970.
+    /// When the import began, in Unix milliseconds.
     pub started_ms: u64,
     /// The most bytes per second that are copied for this bucket; 0: no limit.
     #[serde(default)]
@@ -102,16 +103,16 @@ pub struct ImportFailure {
 pub struct ImportProgress {
     /// The number of complete passes over the source.
     pub passes: u64,
-    /// When the running pass began, since 1970; 0: none runs.
+    /// When the running pass began, in Unix milliseconds; 0 if no pass is running.
     pub began_ms: u64,
     /// The last key that the running pass has finished.
     pub after: Option<String>,
-    /// The last finished key among the keys after `after` that exist only here.
+    /// The last finished local-only key of the page that follows `after`.
     pub here_after: Option<String>,
     /// The amount that the running pass has seen at the source, and how much of it was here.
     pub seen: Amount,
     pub here: Amount,
-    /// The imported amount of the page that is being copied. Only for display: a restart lists that page again.
+    /// The amount imported so far from the current page. Only for display: a restart lists that page again.
     pub in_page: Amount,
     /// The amount that the last complete pass saw.
     pub total: Amount,
@@ -143,13 +144,13 @@ pub struct ImportProgress {
     pub complete_ms: u64,
     /// The running pass began after the cut-over.
     pub after_cut_over: bool,
-    /// The source can't be reached, or something has to be decided; empty if all is well.
+    /// Why the import is blocked: the source can't be reached, or an operator must decide. Empty if it is not blocked.
     pub problem: String,
-    /// The link is removed, and the delete markers that it needed are being removed.
+    /// The link is removed, and the delete markers that only the import needed are being removed.
     pub cleaning: bool,
     /// Nothing is left to do.
     pub finished: bool,
-    /// When this was written, since 1970.
+    /// When this document was written, in Unix milliseconds.
     pub saved_ms: u64,
     /// Bytes per second since the previous progress document.
     pub rate: u64,
@@ -173,7 +174,8 @@ mod tests {
 
     #[test]
     fn documents_of_other_releases_are_readable() {
-        let link = r#"{"name":"old","endpoint":"http://a","region":"r","access_key":"k","bucket":"b","datacenter":2,"started_ms":5,"later":1}"#;
+        let link = r#"{"name":"old","endpoint":"http://a","region":"r","access_key":"k","bucket":"b","datacenter":2,
+                       "started_ms":5,"later":1}"#;
         let link: ImportLink = serde_json::from_str(link).unwrap();
         assert_eq!((link.datacenter.get(), link.paused, link.bytes_per_second), (2, false, 0));
         let progress: ImportProgress = serde_json::from_str(r#"{"passes":3,"later":{}}"#).unwrap();

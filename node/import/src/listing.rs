@@ -1,4 +1,4 @@
-//! Pages of the source for listings by clients: always in the order of bytes, with common prefixes as S3 defines them.
+//! Pages of the source for listings by clients: always in byte order, with common prefixes as S3 defines them.
 //!
 //! Sources differ. MinIO and SeaweedFS do not continue after a common prefix with a delimiter other than `/`. Garage
 //! repeats the prefix after which a page should begin. SeaweedFS lists directories before their neighbours (`b/1`
@@ -17,7 +17,7 @@ const LAST: char = char::MAX;
 const SORTED_PAGES_MAX: usize = 20;
 const PAGE_MAX: usize = 1000;
 
-/// Current objects and common prefixes after a request's start, in the order of bytes.
+/// Current objects and common prefixes after a request's start, in byte order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listed {
     pub objects: Vec<(String, SourceVersion)>,
@@ -42,7 +42,8 @@ pub fn start_after(prefix: &str, delimiter: Option<&str>, after: Option<&str>) -
     })
 }
 
-/// A page of current objects; `None` if the source would have to list too much for it.
+/// A page of current objects; `None` if the source does not list in byte order and has more than `SORTED_PAGES_MAX`
+/// pages to sort.
 ///
 /// # Errors
 /// `SourceError`.

@@ -3,7 +3,7 @@
 //! `mc admin cluster iam export` writes `iam-assets/*.json`, with all secret keys; `mc admin cluster bucket export`
 //! writes the configuration of each bucket. The formats are those of MinIO 2025 (docs/migrate.md).
 //!
-//! Access keys that belong to the root user, or that have a policy of their own, become users.
+//! Access keys that belong to the root user, or that have a policy of their own, become separate users.
 //!
 //! Invariants: no user gets more rights than before. Anything that can't be expressed is omitted and listed in
 //! `left_out`.
@@ -18,18 +18,19 @@ use crate::object_head::unix_ms;
 use crate::zip::{ZipError, files};
 
 const DIRECTORY: &str = "iam-assets/";
-/// Actions that Meridian's policies can have.
+/// The prefixes of the actions that Meridian's policies support.
 const KNOWN_ACTIONS: [&str; 2] = ["s3:", "sts:"];
 /// The policy of access keys that have all rights of the root user.
 const ROOT_POLICY: &str = "minio-root";
-/// Claims of an access key of a local user or of the root user. Keys from other user directories have more claims.
+/// Claims of an access key of a local user or of the root user. Keys of external identity providers, such as LDAP, have
+/// more claims.
 const LOCAL_CLAIMS: [&str; 5] = ["accessKey", "parent", "sa-policy", "sessionPolicy", "sessionPolicy-extracted"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum MinioError {
     #[error(transparent)]
     Archive(#[from] ZipError),
-    #[error("{file} is not as MinIO writes it: {source}")]
+    #[error("{file} is not in MinIO's export format: {source}")]
     File { file: &'static str, source: serde_json::Error },
     #[error("there are no users in this file; write it with `mc admin cluster iam export`")]
     NoUsers,
@@ -176,7 +177,7 @@ impl MinioIam {
                 return;
             }
             (Some(place), Some(_)) if !self.may_everything(place, all) => "its policy restricts the rights of its user",
-            (None, _) if !is_local => "it belongs to another directory",
+            (None, _) if !is_local => "it belongs to an external identity provider",
             (_, policy) => {
                 let name = if policy.is_some() { format!("{access_key}-policy") } else { ROOT_POLICY.to_owned() };
                 all.insert(name.clone(), policy.unwrap_or_else(everything));
@@ -187,8 +188,8 @@ impl MinioIam {
         self.left_out.push(format!("access key {access_key} of {parent}: {reason}; create a user for it"));
     }
 
-    /// Whether a user may do everything with objects: then a policy of one of its keys says exactly what the key may
-    /// do.
+    /// Whether a user has unrestricted access to objects. Only then does the policy of one of its access keys alone
+    /// determine the rights of that key.
     fn may_everything(&self, user: usize, all: &BTreeMap<String, Value>) -> bool {
         let user = &self.users[user];
         let groups = self.groups.iter().filter(|group| user.groups.contains(&group.name));
@@ -211,7 +212,7 @@ impl MinioIam {
         for names in of_users.chain(self.groups.iter_mut().map(|group| &mut group.policies)) {
             names.retain(|name| {
                 let Some(document) = all.get(name).and_then(policy_of) else {
-                    self.left_out.push(format!("policy {name}: it allows nothing that Meridian has"));
+                    self.left_out.push(format!("policy {name}: it allows no action that Meridian supports"));
                     return false;
                 };
                 self.policies.insert(name.clone(), document);
@@ -263,7 +264,8 @@ fn policy_of(document: &Value) -> Option<String> {
             *action == "*" || KNOWN_ACTIONS.iter().any(|known| action.to_ascii_lowercase().starts_with(known))
         };
         let actions: Vec<Value> = texts(&statement["Action"]).into_iter().filter(is_known).map(Value::from).collect();
-        // MinIO's `NotAction` excludes other actions than it would here. MinIO's own export refuses such policies, too.
+        // `NotAction` would match a different set of actions here than in MinIO. MinIO's own export refuses such
+        // policies, too.
         if statement.get("NotAction").is_some() {
             return None;
         }
@@ -321,7 +323,8 @@ mod tests {
                 r#"{"svc1":{"parent":"alice","accessKey":"svc1","secretKey":"s1","groups":null,
                     "claims":{"accessKey":"svc1","parent":"alice","sa-policy":"inherited-policy"},"sessionPolicy":null,
                     "status":"on","name":"","description":"","expiration":"1970-01-01T00:00:00Z"},
-                    "svc2":{"parent":"alice","accessKey":"svc2","secretKey":"s2","sessionPolicy":{"Version":"2012-10-17"},
+                    "svc2":{"parent":"alice","accessKey":"svc2","secretKey":"s2",
+                    "sessionPolicy":{"Version":"2012-10-17"},
                     "status":"on","expiration":"1970-01-01T00:00:00Z"},
                     "svc3":{"parent":"root","accessKey":"svc3","secretKey":"s3","sessionPolicy":null,"status":"on"},
                     "svc4":{"parent":"root","accessKey":"svc4","secretKey":"s4","sessionPolicy":{"Statement":[{
@@ -337,7 +340,8 @@ mod tests {
                 r#"{"diagnostics":{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":["admin:Profiling"],
                     "Resource":["arn:aws:s3:::*"]}]},"plainrw":{"Version":"2012-10-17","Statement":[{"Effect":"Allow",
                     "Action":["s3:*","admin:*"],"Resource":["arn:aws:s3:::plain/*"]}]},"consoleAdmin":{"Version":
-                    "2012-10-17","Statement":[{"Effect":"Allow","Action":["admin:*"]},{"Effect":"Allow","Action":["s3:*"]}]}}"#,
+                    "2012-10-17","Statement":[{"Effect":"Allow","Action":["admin:*"]},
+                    {"Effect":"Allow","Action":["s3:*"]}]}}"#,
             ),
             ("iam-assets/user_mappings.json", r#"{"alice":{"version":0,"policy":"plainrw,diagnostics"}}"#),
             ("iam-assets/group_mappings.json", r#"{"devs":{"version":0,"policy":"consoleAdmin"}}"#),
@@ -364,7 +368,7 @@ mod tests {
             admin["Statement"],
             json!([{ "Effect": "Allow", "Action": ["s3:*"], "Resource": "arn:aws:s3:::*" }])
         );
-        assert!(!format!("{iam:?}").contains("alicealice"), "secrets are not shown");
+        assert!(!format!("{iam:?}").contains("alicealice"), "the debug output contains a secret");
     }
 
     #[test]

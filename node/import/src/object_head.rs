@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_object::{Attributes, Checksum, ChecksumAlgorithm, Retention, RetentionMode};
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
-/// The metadata of objects that were written to the source because clients wrote them here.
+/// The name of the user metadata that marks an object at the source as written back from here.
 pub const WRITTEN_BACK: &str = "meridian-written-back";
 const CHECKSUMS: [(&str, ChecksumAlgorithm); 5] = [
     ("x-amz-checksum-crc64nvme", ChecksumAlgorithm::Crc64Nvme),
@@ -107,7 +107,7 @@ fn text_of(value: &HeaderValue) -> String {
     }
 }
 
-/// An ETag without quotes and without the mark of a weak one.
+/// An ETag without quotes and without the weak prefix `W/`.
 pub fn unquoted(etag: &str) -> String {
     etag.trim().trim_start_matches("W/").trim_matches('"').to_owned()
 }
@@ -145,7 +145,7 @@ fn decode_words(value: &str) -> String {
     decoded().unwrap_or_else(|| value.to_owned())
 }
 
-/// Decodes `%20`, and `+` as a space if it stands for one.
+/// Decodes percent-encoding. With `has_plus`, `+` is decoded as a space.
 pub fn percent_decoded(text: &str, has_plus: bool) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

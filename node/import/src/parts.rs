@@ -12,7 +12,8 @@ const USUAL_PART_SIZES: [u64; 11] =
 pub enum Certainty {
     /// The source has reported the size of each part.
     Said,
-    /// The source has reported the first two sizes, and all parts could have that size.
+    /// The source has reported equal sizes for the first two parts. All parts but the last are assumed to have that
+    /// size.
     Inferred,
     /// The source does not report part sizes. A mismatch means that the guess was wrong, not the bytes.
     Guessed,
@@ -61,7 +62,8 @@ pub async fn parts_of(
     Ok(guessed.map(|sizes| Parts { sizes, certainty: Certainty::Guessed }))
 }
 
-/// Parts of one size, the last one with the rest; `None` if that does not make `count` parts.
+/// Splits `size` into parts of `part_size`, with the remainder in the last part; `None` if that does not make `count`
+/// parts.
 fn equal_parts(part_size: u64, count: u16, size: u64) -> Option<Vec<u64>> {
     let before = part_size.checked_mul(u64::from(count.checked_sub(1)?))?;
     let last = size.checked_sub(before).filter(|last| (1..=part_size).contains(last))?;

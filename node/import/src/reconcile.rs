@@ -1,7 +1,7 @@
 //! Decides what to do for one key: a pure function of the versions at the source and here.
 //!
-//! Invariants (import-yields): no step changes a version that was written here; after all steps, a further call returns
-//! none (property test). Versions keep the order that the source lists them in.
+//! Invariants (import-yields): no step changes a version that was written here; once all steps are performed, another
+//! call returns no steps (property test). Versions keep the order that the source lists them in.
 
 use meridian_object::{ImportedSlot, ImportedVersion, VersionId, imported_place};
 
@@ -10,7 +10,7 @@ use meridian_object::{ImportedSlot, ImportedVersion, VersionId, imported_place};
 pub struct SourceVersion {
     /// `None`: the null version, or a source without versions.
     pub id: Option<String>,
-    /// Since 1970. Some sources know only seconds.
+    /// In Unix milliseconds. Some sources report only whole seconds.
     pub modified_ms: u64,
     /// Without quotes; `None`: a delete marker.
     pub etag: Option<String>,
@@ -35,12 +35,12 @@ pub struct HereVersion {
     pub size: u64,
     /// No client has written or deleted this version here.
     pub is_imported: bool,
-    /// The version id at the source, if that id can be kept.
+    /// The version id at the source, if Meridian can use the same id.
     pub id: Option<String>,
 }
 
 impl HereVersion {
-    /// Its number among versions of the same time.
+    /// Its rank among the versions with the same modification time.
     fn rank(&self) -> u16 {
         let VersionId::Stamp(place) = self.version else { return 0 };
         let first = imported_place(self.modified_ms, 0).timestamp.raw();
@@ -61,8 +61,8 @@ pub enum Step {
         version: VersionId,
     },
     /// Writes the current object to the source. `is_newer`: the object is newer than the source's. Otherwise it is
-    /// written only if the source has an earlier version that this import wrote, because the source dates a version by
-    /// its arrival.
+    /// written only if the source has an earlier version that this import wrote back. Such a version can look newer,
+    /// because the source dates it by its arrival.
     WriteBack {
         size: u64,
         is_newer: bool,
@@ -91,7 +91,8 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
     let mut rank = 0;
     for (place, version) in versions.iter().enumerate().rev() {
         let Some(id) = &version.id else { continue };
-        // A source that has only whole seconds, or whose clock went back, still has an order.
+        // The rank preserves the source's order among versions with the same time, for example if the source reports
+        // only whole seconds.
         let last = if before == Some(version.modified_ms) { rank } else { 0 };
         before = Some(version.modified_ms);
         // An imported version keeps its slot when older ones are removed at the source. A version without an id is
@@ -129,7 +130,7 @@ pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: boo
                 is_here
             }
         };
-        // `DeleteBack` writes markers, too.
+        // Do not import a delete marker that this import's own `DeleteBack` may have created at the source.
         let is_own_marker = write_back
             && version.etag.is_none()
             && first_written_ms.is_some_and(|first_written_ms| version.modified_ms >= first_written_ms);
@@ -155,8 +156,8 @@ pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: boo
     steps
 }
 
-/// Whether a version of a listing is the one that is here. SeaweedFS lists large objects with an ETag of parts that
-/// the object itself does not have.
+/// Whether a listed version has the same content as a local one. SeaweedFS lists large objects with a multipart ETag
+/// that differs from the ETag of the object itself.
 fn is_same_content(listed: &SourceVersion, here: &HereVersion) -> bool {
     let (Some(listed_etag), Some(etag)) = (&listed.etag, &here.etag) else { return listed.etag == here.etag };
     listed.size == here.size && (listed_etag == etag || (listed_etag.contains('-') && !etag.contains('-')))

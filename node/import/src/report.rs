@@ -118,12 +118,14 @@ pub struct ChangeRequest {
     pub without_source: bool,
 }
 
-/// How long a start waits until every gateway knows of the import. Copying waits as long as it takes.
+/// How long `start` waits for every gateway to learn of the import. The worker waits for that without a time limit
+/// before it copies.
 const KNOWN_WAIT: Duration = Duration::from_secs(5);
 const KNOWN_PAUSE: Duration = Duration::from_millis(100);
 
 impl Imports {
-    /// Begins to import buckets that exist here. Repeating the request with another key or certificate replaces them.
+    /// Begins to import buckets that exist here. A repeated request replaces the access key and the CA certificate of
+    /// the running import.
     ///
     /// # Errors
     /// `InvalidArgument` for a bucket that is being imported, or a source that does not respond; the errors of
@@ -183,7 +185,7 @@ impl Imports {
             if !reached {
                 return Err(invalid(format!("{} has no bucket {name}", request.endpoint)));
             }
-            // The progress of an earlier import would end this import.
+            // Remove the progress of an earlier import. It would make this import look finished.
             self.objects.change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None)).await?;
             let row = self.objects.set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
             // Without a progress document, an import that ends before its first page would be unknown.
@@ -227,7 +229,8 @@ impl Imports {
                 is_there = true;
                 continue;
             }
-            // The running pass began too early to see everything.
+            // A running pass began before this request and may miss changes, so the request applies to the pass after
+            // it.
             let progress = progress_of(&row).unwrap_or_default();
             let next_pass = progress.passes + 1 + u64::from(progress.began_ms > 0);
             let revise = |text: &str| {

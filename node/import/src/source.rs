@@ -3,8 +3,8 @@
 //! It handles the responses of AWS, MinIO, SeaweedFS and Garage (`docs/migrate.md` lists the differences): keys are
 //! encoded only if the response says so; a bucket without versions is listed by its objects.
 //!
-//! Invariants: every request has a deadline, and every body ends if no byte arrives for `IDLE_MAX`; a page has only
-//! whole keys.
+//! Invariants: every request has a deadline, and every body ends if no byte arrives for `IDLE_MAX`; a page contains all
+//! versions of each of its keys.
 
 use std::ops::Range;
 use std::path::Path;
@@ -47,13 +47,13 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 const RESPONSE_SIZE_MAX: usize = 16 << 20;
 /// Versions of one page of a listing (S3).
 const PAGE_MAX: usize = 1000;
-/// Versions of one page when only one key is of interest.
+/// The page size for listing the versions of a single key.
 const PAGE_OF_KEY: usize = 50;
 /// How long the client caches whether the bucket has versions.
 const TRAITS_KNOWN_FOR: Duration = Duration::from_secs(60);
 /// Most versions of one key: they are compared in memory.
 const VERSIONS_OF_KEY_MAX: usize = 100_000;
-/// The authorities that the machine trusts, where Linux distributions keep them.
+/// The paths at which Linux distributions keep the system's CA certificates.
 const TRUSTED: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
 
@@ -99,7 +99,7 @@ impl SourceError {
     }
 }
 
-/// A page of whole keys, in the order of the source.
+/// A page of keys, each with all of its versions, in the order of the source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SourcePage {
     /// The keys with their versions, the newest first.
@@ -134,7 +134,7 @@ pub struct CurrentPage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Traits {
     pub has_versions: bool,
-    /// Keys are in the order of directories: `b/1` before `b-1`. Otherwise they are in the order of their bytes.
+    /// Keys are in the order of directories: `b/1` before `b-1`. Otherwise they are in byte order.
     pub is_tree_ordered: bool,
 }
 
@@ -153,7 +153,7 @@ pub struct Source {
 
 impl Source {
     /// # Errors
-    /// `Invalid` for an `https` endpoint without an authority.
+    /// `Invalid` for an `https` endpoint without any CA certificate.
     pub fn new(link: &ImportLink, secret_key: &str) -> Result<Self, SourceError> {
         let tls = tls_config(&link.endpoint, link.ca_pem.as_deref())?;
         let mut connector = HttpConnector::new();
@@ -239,7 +239,7 @@ impl Source {
         read_text(self.send(Method::GET, key, query, &[]).await?).await
     }
 
-    /// The names of all buckets; for a source without a bucket.
+    /// The names of all buckets. The client must have been created with an empty bucket name.
     ///
     /// # Errors
     /// `SourceError`.
@@ -274,7 +274,7 @@ impl Source {
         Ok(traits)
     }
 
-    /// How requests name a null version; `None` for a bucket without versions.
+    /// The version id that requests use for the null version; `None` for a bucket without versions.
     ///
     /// # Errors
     /// `SourceError`.
@@ -296,7 +296,7 @@ impl Source {
         }
     }
 
-    /// The next page of whole keys.
+    /// The next page of keys, each with all of its versions.
     ///
     /// # Errors
     /// `SourceError`; `Invalid` for a key with too many versions.
@@ -335,7 +335,7 @@ impl Source {
         Ok(page.objects.into_iter().find(|(found, _)| found == key).map(|(_, version)| version).into_iter().collect())
     }
 
-    /// A page of versions whose last key is complete.
+    /// A page of versions that ends at a key boundary.
     async fn list_versions(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<SourcePage, SourceError> {
         let mut keys: Vec<(String, Vec<SourceVersion>)> = Vec::new();
         let mut marker = after.map(|after| (after.to_owned(), String::new()));
@@ -500,7 +500,7 @@ fn does_not_continue() -> SourceError {
     SourceError::Invalid("the source's listing does not continue".to_owned())
 }
 
-/// The bytes of a response, within the budget.
+/// Streams the body of a response within the bandwidth limit.
 fn paced(body: Incoming, source: Arc<Source>) -> ByteStream {
     let failed = |text: String| StreamError::Client(text);
     let pieces = stream::unfold(Some((body.into_data_stream(), source)), move |state| async move {
@@ -511,7 +511,7 @@ fn paced(body: Incoming, source: Arc<Source>) -> ByteStream {
                 source.bandwidth.take(bytes.len()).await;
                 Some((Ok(bytes), Some((body, source))))
             }
-            Ok(Some(Err(error))) => Some((Err(failed(format!("the source broke off: {error}"))), None)),
+            Ok(Some(Err(error))) => Some((Err(failed(format!("the transfer from the source failed: {error}"))), None)),
             Err(_) => {
                 let text = format!("the source sent nothing for {} s", IDLE_MAX.as_secs());
                 Some((Err(failed(text)), None))
@@ -532,7 +532,7 @@ async fn read_text(response: Response<Incoming>) -> Result<String, SourceError> 
 
 fn version_of(entry: &Element) -> Result<SourceVersion, SourceError> {
     let date = entry.text_of("LastModified");
-    let modified_ms = unix_ms(date).ok_or_else(|| SourceError::Invalid(format!("{date:?} is no date")))?;
+    let modified_ms = unix_ms(date).ok_or_else(|| SourceError::Invalid(format!("{date:?} is not a date")))?;
     let etag = (entry.name != "DeleteMarker").then(|| unquoted(entry.text_of("ETag")));
     let id = Some(entry.text_of("VersionId").to_owned()).filter(|id| !id.is_empty() && id != "null");
     Ok(SourceVersion { id, modified_ms, etag, size: entry.text_of("Size").parse().unwrap_or_default() })
@@ -543,7 +543,7 @@ fn decoded(text: &str, is_encoded: bool) -> Result<String, SourceError> {
         return Ok(text.to_owned());
     }
     let decoded = percent_decoded(text, true).and_then(|bytes| String::from_utf8(bytes).ok());
-    decoded.ok_or_else(|| SourceError::Invalid(format!("{text:?} is no encoded key")))
+    decoded.ok_or_else(|| SourceError::Invalid(format!("{text:?} is not a URL-encoded key")))
 }
 
 /// The query string `more`, extended by the id of a version.
@@ -568,7 +568,7 @@ pub(crate) fn encode(text: &str, slashes_too: bool) -> String {
     encoded
 }
 
-/// An error with its causes: hyper's own text names none.
+/// The text of an error with its causes, which hyper's own message omits.
 fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -585,11 +585,11 @@ fn tls_config(endpoint: &str, ca_pem: Option<&str>) -> Result<ClientConfig, Sour
         let system = || TRUSTED.iter().find_map(|path| std::fs::read_to_string(Path::new(path)).ok());
         let pem = ca_pem.map(str::to_owned).or_else(system).unwrap_or_default();
         for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
-            let _ = roots.add(certificate); // machines trust some authorities that rustls does not understand
+            let _ = roots.add(certificate); // rustls can't parse some of the system's CA certificates
         }
         if roots.is_empty() {
             let text =
-                format!("{endpoint}: its certificate can't be verified; give the authority with --source-ca-file");
+                format!("{endpoint}: its certificate can't be verified; give the CA certificate with --source-ca-file");
             return Err(SourceError::Invalid(text));
         }
     }

@@ -70,7 +70,8 @@ struct Hashers {
     whole: Option<Hasher>,
 }
 
-/// Passes the bytes on. The finish fails with `BadDigest` or `ChecksumMismatch` if they differ from what is expected.
+/// Hashes the bytes while they stream through. The returned `BodyFinish` fails with `BadDigest` or `ChecksumMismatch`
+/// if they differ from what is expected.
 pub fn verified(body: ByteStream, expected: Expected) -> (ByteStream, BodyFinish) {
     let parts = (!expected.part_sizes.is_empty()).then(|| PartHasher::new(&expected.part_sizes));
     let whole = expected.checksum.as_ref().filter(|checksum| !checksum.composite);

@@ -28,12 +28,12 @@ const LOOK: Duration = Duration::from_secs(1);
 const STEPS_IN_FLIGHT_MAX: usize = 32;
 /// Maximum number of keys on a page that exist only here. If the source lists nothing, all keys fall on one page.
 const ONLY_HERE_MAX: usize = 10_000;
-/// How long the nodes of a datacenter may take to apply a change of the catalog. Only a node that knows of an import
-/// leaves markers when it deletes, and does so until it knows of the end.
+/// How long the nodes of a datacenter may take to apply a change of the catalog. A node leaves delete markers only from
+/// when it learns of an import until it learns of its end.
 pub(crate) const NODES_LAG_MAX: Duration = Duration::from_secs(2);
 /// The pause after the catalog did not accept a change.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long an import waits for other datacenters before its status says so.
+/// After waiting this long for other datacenters, an import reports the wait in its status.
 const SHOW_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of versions on one page of a local listing (S3).
 const PAGE_MAX: usize = 1000;
@@ -199,7 +199,8 @@ impl Imports {
         let range_after = here_after.as_deref().or(after.as_deref());
         copier.visit_range(range_after, next.as_deref(), visit).await.map_err(|error| error.to_string())?;
 
-        // The source may not list in byte order. In that case it lists such a key on another page.
+        // If the source does not list in byte order, a key that seems to exist only here may be on another page. So
+        // query the source for each such key.
         let is_gone = stream::iter(only_here).map(async |(key, versions)| {
             let there = linked.source.versions_of(&key).await.map_err(|error| error.to_string())?;
             Ok::<_, String>(there.is_empty().then_some((key, versions)))
@@ -284,7 +285,8 @@ impl Imports {
         }
     }
 
-    /// Ends the import for all gateways. Then the delete markers of a bucket without versions have no use any more.
+    /// Ends the import for all gateways. Then removes the delete markers from an unversioned bucket, because only the
+    /// import needed them.
     async fn clean(&self, progress: &ImportProgress, name: &BucketName) -> Result<(), ObjectError> {
         let mut row = self.objects.head_bucket(name).await?;
         if row.settings.document(DocumentKind::Import).is_some() {

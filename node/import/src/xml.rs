@@ -45,7 +45,7 @@ impl Element {
             if let Some(name) = tag.strip_prefix('/') {
                 let element = open.pop().ok_or(XmlError("an element ends too early"))?;
                 if element.name != local(name) {
-                    return Err(XmlError("an element ends with another name"));
+                    return Err(XmlError("an end tag does not match its start tag"));
                 }
                 open.last_mut().ok_or(XmlError("an element ends too early"))?.children.push(element);
                 continue;
@@ -63,7 +63,7 @@ impl Element {
         }
         match (open.pop(), open.is_empty()) {
             (Some(mut document), true) => document.children.pop().ok_or(XmlError("it has no element")),
-            _ => Err(XmlError("it is cut")),
+            _ => Err(XmlError("it is truncated")),
         }
     }
 

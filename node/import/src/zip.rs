@@ -21,7 +21,7 @@ const FILE_SIZE_MAX: usize = 256 << 20;
 
 /// Why an archive can't be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no readable ZIP archive: {0}")]
+#[error("not a readable ZIP archive: {0}")]
 pub struct ZipError(&'static str);
 
 /// The files of an archive by name, without directories.
@@ -60,10 +60,10 @@ pub fn files(archive: &[u8]) -> Result<BTreeMap<String, Vec<u8>>, ZipError> {
             STORED => packed.to_vec(),
             DEFLATED => miniz_oxide::inflate::decompress_to_vec_with_limit(packed, size)
                 .map_err(|_| ZipError("a file does not unpack"))?,
-            _ => return Err(ZipError("a file is packed in another way")),
+            _ => return Err(ZipError("a file uses an unsupported compression method")),
         };
         if content.len() != size {
-            return Err(ZipError("a file has another size"));
+            return Err(ZipError("a file's size differs from its directory entry"));
         }
         files.insert(name_text, content);
     }
@@ -71,11 +71,11 @@ pub fn files(archive: &[u8]) -> Result<BTreeMap<String, Vec<u8>>, ZipError> {
 }
 
 fn slice(archive: &[u8], start: usize, length: usize) -> Result<&[u8], ZipError> {
-    let end = start.checked_add(length).ok_or(ZipError("it is cut"))?;
-    archive.get(start..end).ok_or(ZipError("it is cut"))
+    let end = start.checked_add(length).ok_or(ZipError("it is truncated"))?;
+    archive.get(start..end).ok_or(ZipError("it is truncated"))
 }
 
-/// A number of a header, whose length was checked.
+/// Reads a field of a header. The caller has checked the header's length.
 fn number16(header: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([header[at], header[at + 1]])
 }

@@ -136,8 +136,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.machine.datacenter
     }
 
-    /// Ensures that nothing of this datacenter is stamped at or below `at` from here on (stamps-only-rise): the closed
-    /// timestamp is a committed entry like any other.
+    /// Ensures that no later mutation of this datacenter is stamped at or below `at` (stamps-only-rise). The closed
+    /// timestamp is committed through raft like any other change.
     fn close(&mut self, at: Timestamp) -> Timestamp {
         self.state.closed = self.state.closed.max(at);
         self.state.greatest = self.state.greatest.max(at);

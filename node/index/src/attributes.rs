@@ -233,7 +233,7 @@ mod tests {
         use RetentionMode::{Compliance, Governance};
         let change = |existing, new, bypass| check_retention_change(existing, new, 5, bypass);
         assert_eq!(change(None, retention(Compliance, 9), false), Ok(()));
-        assert_eq!(change(retention(Compliance, 5), None, false), Ok(()), "it has passed");
+        assert_eq!(change(retention(Compliance, 5), None, false), Ok(()), "the retention has expired");
         for mode in [Governance, Compliance] {
             assert_eq!(change(retention(mode, 9), retention(mode, 10), false), Ok(()));
             assert_eq!(change(retention(mode, 9), retention(mode, 8), false), Err(Locked));

@@ -142,8 +142,8 @@ pub struct BucketSettings {
     pub object_lock: Option<ObjectLock>,
     /// Policy, ACL and the other documents of its configuration, in the gateway's format.
     pub documents: BTreeMap<DocumentKind, String>,
-    /// The only datacenter that accepts the bucket's writes (home-takes-all-writes); `None`: all of them do. Partitions
-    /// use their own copy in their rows.
+    /// The only datacenter that accepts the bucket's writes (home-takes-all-writes); `None`: all of them do. Each
+    /// partition checks its own copy, in its `WriteFreezeRow`.
     pub home: Option<DatacenterId>,
 }
 
@@ -166,8 +166,8 @@ impl BucketSettings {
     /// How a write to this bucket determines its version.
     pub fn version_mode(&self) -> VersionMode {
         match self.versioning {
-            // The author of the suspension did not know of the lock, here or in another datacenter: no locked version
-            // may be overwritten.
+            // Object lock overrides a suspension of versioning, because no locked version may be overwritten. The two
+            // can coincide if they were set concurrently, here or in another datacenter.
             _ if self.object_lock.is_some() => VersionMode::Versioned,
             // A delete leaves a marker, so that the import does not restore the object (import-yields).
             Versioning::Off if self.document(DocumentKind::Import).is_some() => VersionMode::Suspended,
@@ -281,7 +281,7 @@ pub struct BucketRow {
     pub id: BucketId,
     /// The number of completed deletions of this name.
     pub deletions: u32,
-    /// The first creation of this incarnation.
+    /// The stamp of the bucket's creation; the earliest one if it was created concurrently.
     pub created: Stamp,
     /// The last change of the row.
     pub updated: Stamp,
@@ -289,7 +289,7 @@ pub struct BucketRow {
     pub owner: String,
     pub state: BucketState,
     pub settings: BucketSettings,
-    /// The last change of each setting that was ever set in this incarnation.
+    /// The last change of each setting that was set since the bucket was created.
     pub changes: BTreeMap<SettingName, SettingStamp>,
 }
 

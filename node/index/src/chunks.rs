@@ -18,12 +18,12 @@ const COUNT_SHIFT: u32 = 24;
 /// Most chunks of one reference.
 pub const CHUNKS_IN_RUN_MAX: usize = 1 << (u32::BITS - COUNT_SHIFT);
 
-/// The logarithm of the time between two horizons, in ms: 33 s.
+/// The base-2 logarithm of the time between two horizons in milliseconds. That time is about 33 s.
 const HORIZON_STEP_BITS: u32 = 15;
 /// The time between two horizons.
 pub const HORIZON_STEP: Duration = Duration::from_millis(1 << HORIZON_STEP_BITS);
 
-/// The last horizon before a time. Horizons lie at multiples of a fixed time, which no run of needles crosses.
+/// The last horizon before a time. Horizons lie at multiples of `HORIZON_STEP`, and no run of needles crosses one.
 pub fn horizon_before(at: Timestamp) -> Timestamp {
     Timestamp::from_raw((step_of(at) << (Timestamp::LOGICAL_BITS + HORIZON_STEP_BITS)).saturating_sub(1))
 }
@@ -32,8 +32,7 @@ fn step_of(at: Timestamp) -> u64 {
     at.raw() >> (Timestamp::LOGICAL_BITS + HORIZON_STEP_BITS)
 }
 
-/// A piece of an object: one needle or a run of them, and their end in their volume (which shows whether a mirror has
-/// them).
+/// A piece of an object: one needle or a run of needles. Its end offset in the volume shows whether a mirror has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredRef", into = "StoredRef")]
 pub struct ChunkRef {
@@ -103,7 +102,7 @@ impl From<StoredRef> for ChunkRef {
 impl From<ChunkRef> for StoredRef {
     fn from(chunk: ChunkRef) -> Self {
         let ChunkRef { fid, whole_before, length, end_offset, stamp } = chunk;
-        assert!(length >> COUNT_SHIFT == 0, "a chunk is far smaller than its reference could say");
+        assert!(length >> COUNT_SHIFT == 0, "the chunk length overflows its field in the reference");
         Self { fid, length: u32::from(whole_before) << COUNT_SHIFT | length, end_offset, stamp }
     }
 }

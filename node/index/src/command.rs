@@ -56,9 +56,9 @@ pub enum Command {
     /// These buckets are deleted: their write freezes become permanent and are no longer open
     /// (freeze-bucket-everywhere). The response is `Response::Done`.
     Deleted { buckets: Vec<BucketId> },
-    /// Drops these rows of the reclaim queue, after this datacenter has deleted those of their needles that it owns.
-    /// Rows that stable-data has not passed stay (reclaim-after-all-members). From feature level 2 on. The response is
-    /// `Response::Done`.
+    /// Drops these rows of the reclaim queue. Before that, this datacenter must have deleted the rows' needles in the
+    /// volumes that it owns. Rows that stable-data has not passed stay (reclaim-after-all-members). From feature level
+    /// 2 on. The response is `Response::Done`.
     Reclaimed { rows: Vec<ReclaimName> },
     /// Removes entries of a log up to this position, as far as they are released (trim-the-released); its last entry
     /// stays. From feature level 2 on. The response is `Response::Stable`.
@@ -100,8 +100,8 @@ pub enum Command {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Correction {
     pub row: ComparedRow,
-    /// The time up to which this datacenter had settled tombstones when its row was compared. A missing row that is
-    /// older than a later settlement is not restored: it may have been deleted since.
+    /// The time up to which this datacenter had settled tombstones when its row was compared. If the settled time has
+    /// advanced since, a missing row is not restored: it may have been deleted, and its tombstone removed.
     pub settled: Timestamp,
 }
 
@@ -160,8 +160,8 @@ pub enum Operation {
         parts: Vec<PartChoice>,
         mode: VersionMode,
         condition: Condition,
-        /// The checksums of the object that is assembled from the chosen parts. The proposer has the checksums of the
-        /// parts, and the ETags identify the parts.
+        /// The checksums of the object that is assembled from the chosen parts. The proposer computes them from the
+        /// checksums of the parts. The ETags ensure that `apply` uses the same parts.
         checksums: Vec<Checksum>,
     },
     AbortUpload {
@@ -257,8 +257,8 @@ pub enum Operation {
         trace: TraceContext,
         operation: Box<Operation>,
     },
-    /// Removes an imported version permanently while its bucket is being imported, and remembers that (import-yields).
-    /// From feature level 2 on.
+    /// Removes an imported version permanently while its bucket is being imported, and keeps a tombstone so that the
+    /// import does not restore it (import-yields). From feature level 2 on.
     RemoveImported {
         bucket: BucketId,
         key: ObjectKey,
@@ -487,7 +487,7 @@ pub enum Outcome {
     DatacenterRefused(DatacenterRefusal),
     /// The partition is being copied from another datacenter, and may be missing rows. This outcome is not remembered.
     Incomplete,
-    /// The name of the loan; `None`: the version is lent already.
+    /// `at` is the stamp that identifies the loan; `None`: the version is lent already.
     Lent {
         at: Option<Stamp>,
     },
@@ -501,7 +501,7 @@ pub enum RemoteOutcome {
     Applied(Cursor),
     /// The batch does not follow the cursor: a duplicate or a gap (entry-never-skipped).
     Ignored(Cursor),
-    /// The batch cannot be applied, and no part of it was applied. The stream holds and shows the reason
+    /// The batch cannot be applied, and no part of it was applied. The stream is held and shows the reason
     /// (entry-never-skipped).
     Rejected {
         cursor: Cursor,
@@ -545,7 +545,8 @@ pub enum Mutation {
     },
     /// From feature level 2 on.
     Datacenter(DatacenterRow),
-    /// The chunks of a version belong to another key now, and `row` removes it from this one. From feature level 2 on.
+    /// The chunks of a version belong to another key now. `row` is the tombstone that removes the version from this
+    /// key. From feature level 2 on.
     Moved {
         bucket: BucketId,
         key: ObjectKey,
@@ -553,7 +554,8 @@ pub enum Mutation {
         row: Box<ObjectVersion>,
         chunks: Vec<ChunkRef>,
     },
-    /// The null version of a key, with the chunks that its old names had. From feature level 2 on.
+    /// The null version of a renamed object under its new key, with the chunks from its old names. From feature level 2
+    /// on.
     Renamed {
         bucket: BucketId,
         key: ObjectKey,

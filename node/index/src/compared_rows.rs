@@ -137,8 +137,8 @@ impl ComparedRow {
         }
     }
 
-    /// The row as it was at a point; `superseded` is the newest version at that point among those that were replaced
-    /// since. `None`: both datacenters had nothing, or may have removed the tombstone.
+    /// The row as it was at a comparison point. If the row has changed since, `superseded` is the version that was the
+    /// newest at that point. `None`: both datacenters had nothing, or may have removed the tombstone.
     pub(crate) fn at(self, point: &ComparisonPoint, superseded: Option<&ObjectVersion>) -> Option<Self> {
         let Self::Version { bucket, key, version } = self else { return Some(self) };
         let version = match point.includes(version.stamp) {

@@ -1,9 +1,9 @@
 //! Compares a partition of two datacenters row by row, while both are written to.
 //!
 //! The datacenter that compares reads its own rows in ranges and requests fingerprints of the same ranges from the
-//! other one. Both compute them at the point that both have passed. A range that differs is divided, until few enough
-//! rows are left to be listed. The rows themselves then show whether a change is in transit, or which row is right
-//! (`compared_rows`). If the rows do not show that, the kept logs may (`logged`).
+//! other one. Each computes its fingerprints as of a comparison point that both have applied. A range that differs is
+//! divided, until few enough rows are left to be listed. The rows themselves then show whether a change is in transit,
+//! or which row is right (`compared_rows`). If the rows do not show that, the kept logs may (`logged`).
 //!
 //! [`Comparison`] makes the requests, and [`respond`] computes the replies. Both are pure: shells carry
 //! [`ComparisonRequest`] and [`ComparisonReply`] between them.
@@ -30,7 +30,7 @@ use crate::machine::IndexMachine;
 use crate::queries::{self, decode, scan};
 use crate::rows::{ObjectVersion, ReclaimRow, Row, row};
 
-/// Rows of a range that is compared at once.
+/// The number of rows in each range that is compared.
 const ROWS_IN_RANGE: usize = 4096;
 /// Most rows of a range that a fingerprint covers. A range with more rows differs anyway.
 const ROWS_IN_FINGERPRINT_MAX: u64 = 65_536;
@@ -72,7 +72,7 @@ pub struct ComparisonReply {
 pub(crate) enum Found {
     /// In the order of the requested ranges.
     Fingerprints(Vec<Fingerprint>),
-    /// All rows below `reached`, by the keys of their objects' rows.
+    /// All rows of the range below `reached`. A tombstone is listed under the key of its object's row.
     Rows { rows: Vec<(Vec<u8>, Bytes)>, reached: Vec<u8> },
 }
 
@@ -134,7 +134,7 @@ pub struct Difference {
 pub struct Compared {
     /// Rows of this datacenter.
     pub rows: u64,
-    /// Keys that changed whenever they were compared.
+    /// Keys that could not be judged, because they changed each time they were compared.
     pub unsettled: u64,
 }
 
@@ -359,7 +359,7 @@ impl<P: Plant> Comparison<P> {
             let settled = here.settled.max(there.settled);
             let (is_wrong_here, is_wrong_there) = (!is_right(&one, settled), !is_right(&other, settled));
             if right.is_some() {
-                self.repeat_key(row); // it will have been repaired
+                self.repeat_key(row); // check again after the repair
             }
             differences.push(Difference {
                 row: row.to_vec(),

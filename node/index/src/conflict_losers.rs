@@ -1,6 +1,6 @@
 //! Writes that lost a conflict and can still be restored (docs/adr/0224).
 //!
-//! The loser of a conflict is in the reclaim queue like every superseded version. Reclaim leaves it there for a while.
+//! The loser of a conflict is in the reclaim queue like every superseded version. Reclaim leaves it there for a week.
 //!
 //! Invariants: no loser of a deleted key is kept; of the writes that one datacenter lost against the same winner, only
 //! the last is kept.

@@ -181,7 +181,7 @@ impl World {
                 self.applied[to].extend(&own[..reached]);
                 let due = self.happened.keys().filter(|stamp| stamp.datacenter == origin);
                 for stamp in due.filter(|stamp| stamp.timestamp <= cursor.applied_through) {
-                    assert!(self.applied[to].contains(stamp), "seed {}: W_meta covers {stamp}", self.seed);
+                    assert!(self.applied[to].contains(stamp), "seed {}: W_meta skipped {stamp}", self.seed);
                 }
             }
             RemoteOutcome::Ignored(cursor) => assert_eq!((cursor, follows), (before, false), "seed {}", self.seed),
@@ -305,7 +305,7 @@ fn datacenters_converge_whatever_the_order_of_log_exchange() {
         let world = run(seed, STEPS);
         conflicts += world.groups[0].rows_of(b'k').len();
     }
-    assert!(conflicts > 100, "the runs must meet conflicts to say anything about them: {conflicts}");
+    assert!(conflicts > 100, "too few conflicts for a meaningful test: {conflicts}");
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! The progress of a partition that is copied from another datacenter: one committed row, so that a new leader and a
 //! restarted node continue it.
 //!
-//! A copy merges rows (`apply::adopt`), and so it may read them from several views, one after the other. At the end,
-//! the cursors move to the lowest positions of these views. Newer writes that the rows of a later view already contain
-//! are applied again from the logs, which changes nothing (absence-is-merged).
+//! A copy merges rows (`apply::adopt`), and so it may read them from several views (snapshots of the source), one after
+//! the other. At the end, the cursors move to the lowest positions of these views. Newer writes that the rows of a
+//! later view already contain are applied again from the logs, which changes nothing (absence-is-merged).
 //!
 //! Invariants: `after` only rises within a copy; `logs` holds no position above one of the views that were read.
 
@@ -142,8 +142,9 @@ pub struct CopiedPart {
 }
 
 impl CopiedPart {
-    /// No row of the view has a greater stamp: each was written by an entry of a log. A closed timestamp says nothing
-    /// about rows, and a fast clock of an idle datacenter must not advance the clock of another datacenter.
+    /// The greatest stamp in the view's logs. No row of the view has a greater one, because a log entry wrote each row.
+    /// Closed timestamps are ignored: they say nothing about rows, and the fast clock of an idle datacenter must not
+    /// advance the clock of another datacenter.
     pub fn greatest(&self) -> Timestamp {
         self.logs.iter().map(|log| log.last).max().unwrap_or(Timestamp::ZERO)
     }
@@ -164,8 +165,8 @@ impl CopiedPart {
     }
 }
 
-/// The letters of the rows that are copied, in their order. All other rows are local to a datacenter, or derive from
-/// these.
+/// The key prefixes (see `keys`) of the rows that are copied, in ascending order. All other rows are local to a
+/// datacenter, or derive from these.
 const COPIED: &[u8] = b"DMRbdfgkoqwz";
 
 /// The last copy of this partition, finished or not; `None` if it was never copied.

@@ -20,7 +20,7 @@ pub const DATACENTER_NODES_MAX: usize = 128;
 /// Discriminants are on disk: never reuse one, add new ones at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DatacenterState {
-    /// Its copy of the metadata is not complete. It counts as having nothing (silent-member-counts-zero).
+    /// Its copy of the metadata is not complete. Its watermarks count as zero (silent-member-counts-zero).
     Joining,
     Member,
     /// Accepts no writes. It leaves when all of its data is stored elsewhere.
@@ -28,8 +28,8 @@ pub enum DatacenterState {
     /// No longer part of the cluster, for ever: its identity is not accepted again (identity-by-certificate).
     Forgotten,
     /// It will never return. Its identity is not accepted, and the other datacenters agree on how much of its data they
-    /// have between them. Until they agree, they wait for it before they release anything (`forgotten-leaves-last`).
-    /// Then it is forgotten.
+    /// hold together. Until then it still counts for the stable times, so nothing is released
+    /// (`forgotten-leaves-last`). Then it is forgotten.
     Lost,
 }
 

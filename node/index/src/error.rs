@@ -16,7 +16,7 @@ pub enum IndexError {
         source: RecordError,
     },
     /// A key that does not match the layout.
-    #[error("key {key} has no place in the layout")]
+    #[error("key {key} does not match the key layout")]
     Key { key: String },
 }
 

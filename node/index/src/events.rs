@@ -5,7 +5,8 @@
 //! reports them too. Nothing is written for an event: a webhook costs one row in each partition.
 //!
 //! Invariants: each read covers a bounded number of entries; entries that were removed before they were read are
-//! counted; an entry stays while a webhook needs it, but not for more than `EVENT_LOG_ENTRIES_MAX` entries.
+//! counted; an entry stays while a webhook needs it, but only the last `EVENT_LOG_ENTRIES_MAX` entries are kept for
+//! that reason.
 
 use meridian_replicator::{DeliveryProgress, LogEntry, OriginCursor};
 use meridian_types::limits::EVENT_LOG_ENTRIES_MAX;
@@ -94,8 +95,8 @@ pub struct EventBacklog {
     pub oldest: Option<Timestamp>,
 }
 
-/// The events after a position of this datacenter's log that are `wanted`: at most `events_max`, and fewer if they are
-/// far apart.
+/// The `wanted` events after a position of this datacenter's log. Stops after `events_max` events or `ENTRIES_READ_MAX`
+/// log entries.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -124,7 +125,7 @@ pub fn events_behind(
     Ok(page)
 }
 
-/// Counts the events after a position, within the entries that are read at once.
+/// Counts the events after a position, in at most `ENTRIES_READ_MAX` log entries.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -203,7 +204,8 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
         Some(ObjectEvent { kind, bucket, key, stamp, version, size, etag })
     };
     match Mutation::decode(&entry.mutation).ok()? {
-        // The import of an object from its old store causes no event. Clients can remove the object during the import.
+        // The import of an object from its old store causes no event. A client's removal of the object during the
+        // import does cause one.
         Mutation::Imported { bucket, key, mode, kind: VersionKind::Tombstone, original }
             if !original.is_withdrawn() =>
         {

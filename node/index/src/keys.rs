@@ -109,7 +109,7 @@ pub(crate) fn successor(mut prefix: Vec<u8>) -> Vec<u8> {
             break;
         }
     }
-    assert!(!prefix.is_empty(), "every key starts with a letter");
+    assert!(!prefix.is_empty(), "the prefix has no byte below 0xff");
     prefix
 }
 
@@ -121,7 +121,7 @@ pub(crate) fn object_version(bucket: BucketId, key: &ObjectKey, stamp: Stamp) ->
     join(b'o', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END, SLOT_VERSION], &stamp.to_inverted_bytes()])
 }
 
-/// The row of a version, except if it is a separate tombstone.
+/// The row key of a version. A separately stored tombstone is under `tombstone` of this key instead.
 pub(crate) fn object_row(bucket: BucketId, key: &ObjectKey, version: VersionId) -> Vec<u8> {
     match version {
         VersionId::Null => object_null(bucket, key),
@@ -135,7 +135,7 @@ pub(crate) fn object_versions(bucket: BucketId, key: &ObjectKey) -> (Vec<u8>, Ve
     (start, objects_after(bucket, key.as_str()))
 }
 
-/// The row of the tombstone of an object's row, where listings do not scan it.
+/// The key under which the tombstone of an object row is stored, outside the range that listings scan.
 pub(crate) fn tombstone(object_row: &[u8]) -> Vec<u8> {
     join(b'z', &[&object_row[1..]])
 }

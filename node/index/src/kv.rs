@@ -100,7 +100,7 @@ impl Direction {
 
 type OwnWrites<'w> = Peekable<Box<dyn Iterator<Item = (&'w Vec<u8>, &'w Option<Bytes>)> + 'w>>;
 
-/// The writes of `[start, end)` in scan order, starting at `target` if the visitor has sought.
+/// The writes of `[start, end)` in scan order, starting at `target` after a seek.
 fn own_writes<'w>(
     writes: &'w WriteSet,
     direction: Direction,
@@ -166,7 +166,8 @@ impl<'w, 'v, 'f> Merging<'w, 'v, 'f> {
         }
     }
 
-    /// The base has reached `key`: the overlay's writes up to it come first, and one of the same key replaces it.
+    /// Handles one row of the base. The overlay's writes before `key` are visited first. An overlay write of the same
+    /// key replaces the row.
     fn base_at(&mut self, key: &[u8], value: &[u8]) -> Step {
         let step = self.step_after(key);
         if step != Step::Next {

@@ -1,7 +1,7 @@
 //! LIST of one partition: the visible objects of a bucket in the order of their keys' bytes, with keys rolled up at a
 //! delimiter. The gateway merges the pages of all partitions.
 //!
-//! An item is an entry or a common prefix; a page holds items in one order, and `after` names an item. An `after`
+//! An item is an entry or a common prefix; both kinds are sorted together, and `after` names an item. An `after`
 //! inside a common prefix skips that prefix, because the prefix sorts below `after`, like everything that was rolled up
 //! into it.
 //!
@@ -83,8 +83,8 @@ pub fn list_planted(
     Ok(listing.page)
 }
 
-/// Lists a bucket with versions: the current version of a key is the null version or the newest other one, which are
-/// its first rows.
+/// Lists a bucket with versions: the current version of a key is either its null version or its newest other version.
+/// These are the first rows of the key.
 fn list_versioned<P: Plant>(
     kv: &dyn KvRead,
     start: &[u8],

@@ -1,4 +1,4 @@
-//! Finds the right content of one row in the kept logs. This is the evidence that is used when the rows of two
+//! Finds the right content of one row in the kept logs. The logs decide when the rows of two
 //! datacenters do not show which one is right.
 //!
 //! A log is chained by hashes, and every datacenter has the same entries, so an entry is as reliable as the row that it
@@ -35,7 +35,7 @@ pub(crate) fn logged_row(
         _ => None,
     };
     let row = match (version_of(one), version_of(other)) {
-        // Two rows of one write.
+        // Both datacenters have a row of the same write.
         (Some((bucket, key, version)), Some((_, _, second))) => {
             let written = match written(kv, (bucket, &key), &version)? {
                 None => written(kv, (bucket, &key), &second)?,
@@ -161,7 +161,8 @@ pub(crate) fn log_above(
     if first.stamp.timestamp > time {
         return Ok((row_of(&first), end));
     }
-    // The last incarnation that begins at or below the time, and the first entry of the next one.
+    // Advance `first` to the last incarnation that begins at or below the time. `behind` is the first entry of the next
+    // incarnation.
     let behind = loop {
         let next_incarnation = meridian_types::Incarnation(first.incarnation.0.saturating_add(1));
         match first_from(&keys::log(origin, next_incarnation, Sequence::ZERO))? {

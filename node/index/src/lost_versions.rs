@@ -38,7 +38,7 @@ pub struct LostVersion {
     pub falls_back_to: Option<Reclaimable>,
 }
 
-/// A part of a search for lost versions.
+/// One page of a search for lost versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LostPage {
     pub versions: Vec<LostVersion>,
@@ -46,8 +46,8 @@ pub struct LostPage {
     pub next: Option<Vec<u8>>,
 }
 
-/// Searches up to `rows_max` versions of a partition after the key `after` for versions with a chunk that is not
-/// complete anywhere, according to `is_lost`.
+/// Finds the versions that have a lost chunk, according to `is_lost`. Scans at most `rows_max` rows after the row key
+/// `after`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -228,7 +228,10 @@ mod tests {
             let queued = group.rows_of(b'q');
             let is_returned = |value: &[u8]| {
                 let row = <ReclaimRow as crate::rows::Row>::from_record(value).unwrap();
-                matches!(row, ReclaimRow::Version(row) if row.body().is_some_and(|body| body.etag == numbered(1).unwrap()))
+                matches!(
+                    row,
+                    ReclaimRow::Version(row) if row.body().is_some_and(|body| body.etag == numbered(1).unwrap())
+                )
             };
             assert!(!queued.iter().any(|(_, value)| is_returned(value)));
         }

@@ -1,8 +1,8 @@
 //! Decides which of two rows wins. Every datacenter compares the same stamps, and therefore gets the same rows, in
 //! whatever order the logs arrive.
 //!
-//! It reads and writes nothing; `apply` keeps the loser. Invariants: as joins of rows, `merge`, `merge_bucket` and
-//! `merge_user` are commutative, associative and idempotent (property tests); concurrency is determined by cursors,
+//! This module reads and writes nothing; `apply` keeps the loser. Invariants: as joins of rows, `merge`, `merge_bucket`
+//! and `merge_user` are commutative, associative and idempotent (property tests); concurrency is determined by cursors,
 //! never by stamps (concurrency-without-clocks).
 
 use meridian_replicator::{CursorVector, OriginCursor, Precedence, is_concurrent, precedence};
@@ -96,9 +96,9 @@ pub struct LostSetting {
     pub loser: Stamp,
 }
 
-/// Merges two rows of one bucket name (bucket-id-from-name). A later incarnation wins, and within one an active bucket
-/// wins over the deletion before it. Concurrent creates of one incarnation are one bucket: its owner is the first
-/// creator, and each setting has the value with the greatest stamp.
+/// Merges two rows of one bucket name (bucket-id-from-name). The row with more completed deletions wins. With equal
+/// counts, an active bucket wins over the deletion before it. Concurrent creates with equal counts are one bucket: its
+/// owner is the first creator, and each setting has the value with the greatest stamp.
 pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) -> BucketMerge {
     let whole = |stored: &StoredBucket| BucketMerge { merged: stored.clone(), lost: None, lost_settings: Vec::new() };
     let Some(existing) = existing else { return whole(incoming) };

@@ -15,8 +15,9 @@
 //!
 //! At each moment at least one of the names shows the whole object; between the last two steps both do, as POSIX allows
 //! for rename. During that time the old name no longer owns the bytes: they are deleted when the new name is deleted.
-//! If the coordinator fails, any node ends the loan: `DecideLoan` returns the decision of the new partition, or makes
-//! it "not taken", so that a late `TakeChunks` is refused (`one-owner-after-a-move`, docs/rules.md).
+//! If the coordinator fails, any node ends the loan: `DecideLoan` returns the decision of the new partition. If there
+//! is none yet, it decides "not taken", so that a late `TakeChunks` is refused (`one-owner-after-a-move`,
+//! docs/rules.md).
 //!
 //! Loans and decisions exist only in the datacenter that renames. If that datacenter is lost, the others complete its
 //! renames from the old names in the log (`old_names`).
@@ -148,8 +149,7 @@ pub(crate) fn has_moves(kv: &dyn KvRead) -> Result<bool, IndexError> {
     Ok(!collect(kv, keys::LOANS, &keys::successor(keys::MOVED.to_vec()), 1, |_, _| Ok(Some(())))?.is_empty())
 }
 
-/// The chunks that are lent or moved to another key, from the versions of `key` that were written within `ms` of this
-/// one.
+/// The lent or moved chunks of those versions of `key` that were written within `ms` milliseconds of `version`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

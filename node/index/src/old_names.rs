@@ -6,15 +6,15 @@
 //!
 //! So the entry of the new name lists the old ones, and each datacenter keeps this list in a [`RenameRow`]. It checks
 //! that the old names are removed, removes those that are left (`Operation::RemoveOldName`), and then drops the row
-//! (`Command::ForgetRenames`). An object that is renamed again inherits the list, because the entry of the name in
-//! between may be lost too.
+//! (`Command::ForgetRenames`). An object that is renamed again inherits the list, because the entry of the intermediate
+//! name may be lost too.
 //!
 //! The others may also have the removal of the old name without the new one. When the lost datacenter is forgotten,
 //! each removed name that no open rename lists is restored (`Operation::restore_old_name`).
 //!
 //! Invariants (`one-owner-after-a-move`, docs/rules.md): only the datacenter that wrote a version renames it, and only
 //! in the incarnation in which it wrote it, so no version is renamed twice; a row is dropped only when every member has
-//! the removal of each old name; bytes of a lost log are not deleted while a row of that log is left.
+//! the removal of each old name; bytes of a lost log are not deleted while a `RenameRow` of that log is left.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Sound, Stamp, Timestamp};

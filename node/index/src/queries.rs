@@ -204,8 +204,8 @@ pub fn imported_version(
     Ok(imported_row(kv, bucket, key, id)?.filter(|row| row.kind != VersionKind::Tombstone))
 }
 
-/// `imported_version`, or the tombstone of one that was removed during its import. It reads all versions of the key,
-/// but only in buckets with such ids: any client may request one.
+/// `imported_version`, or the tombstone of one that was removed during its import. Any client can request such an id,
+/// and the search reads all versions of the key. So it is skipped in buckets that have no imported ids.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -284,7 +284,8 @@ pub fn object(kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey) -> Result<Opti
     Ok(object_row(kv, bucket, key)?.filter(|version| version.kind.is_visible()))
 }
 
-/// The current version of a key of any kind, so that callers can distinguish a tombstone from a missing row.
+/// The current version of a key, including delete markers and tombstones, so that callers can distinguish a tombstone
+/// from a missing row.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -182,9 +182,9 @@ impl<'v> LiveChunks<'v> {
         Ok(Self { kv, has_moves: has_moves(kv)? })
     }
 
-    /// The needles of a row that something else refers to. There are none, unless the object was renamed, or a request
-    /// was applied twice because the outcome of its first attempt was forgotten (retry-under-request-id): then its
-    /// successor has the same chunks.
+    /// The needles of a reclaimable row that another row still refers to. There are two cases: the object was renamed,
+    /// or a request was applied twice because the outcome of its first attempt was forgotten (retry-under-request-id).
+    /// In the second case, the row's successor has the same chunks.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row is damaged.
@@ -193,7 +193,8 @@ impl<'v> LiveChunks<'v> {
         if self.has_moves
             && let ReclaimRow::Version(ObjectVersion { version: VersionId::Null, stamp, .. }) = &found.row
         {
-            // one-owner-after-a-move: also if the same request was applied again, before or after the move.
+            // one-owner-after-a-move: moved chunks stay in use, even if the request that wrote them was applied again
+            // before or after the move.
             chunks.extend(chunks_elsewhere(self.kv, (found.bucket, &found.key), *stamp, RETRIES_MS_MAX)?);
         }
         Ok(chunks.iter().flat_map(ChunkRef::fids).map(|fid| (fid.volume, fid.key)).collect())
@@ -237,9 +238,8 @@ pub fn horizon(kv: &dyn KvRead) -> Result<Timestamp, IndexError> {
     Ok(Timestamp::from_raw(u64::from_be_bytes(raw)))
 }
 
-/// Visits the references of all rows of a partition: of objects and their versions, of parts, of the reclaim queue, and
-/// of renamed objects.
-/// Reads most of the partition's state.
+/// Visits the chunk references of all rows of a partition: of objects and their versions, of parts, of the reclaim
+/// queue, and of renamed objects. Reads most of the partition's state.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -286,8 +286,8 @@ pub fn has_separate_tombstones(kv: &dyn KvRead) -> Result<bool, IndexError> {
     Ok(kv.get(keys::SEPARATE_TOMBSTONES)?.is_some())
 }
 
-/// How far each log can be trimmed if its last `kept` released entries are kept. Lists only logs in which at least half
-/// as many entries are due as one command removes.
+/// How far each log can be trimmed if its last `kept` released entries are kept. Lists only logs with at least
+/// `ENTRIES_TRIMMED_MAX / 2` entries to trim.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -341,7 +341,7 @@ fn is_trim_due(trimmed: Option<Cursor>, through: OriginCursor) -> bool {
     through.sequence.0.saturating_sub(last) >= ENTRIES_TRIMMED_MAX as u64 / 2
 }
 
-/// The parts of a partition's state from which most rows are removed again, as `[start, end)`: logs and the reclaim
+/// The key ranges in which most rows are short-lived, as `[start, end)`: logs and the reclaim
 /// queue.
 pub fn removed_ranges() -> [(Vec<u8>, Vec<u8>); 2] {
     [keys::LOGS, keys::RECLAIM].map(|letter| (letter.to_vec(), keys::successor(letter.to_vec())))

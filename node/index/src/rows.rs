@@ -207,8 +207,8 @@ impl VersionKind {
 pub struct Original {
     /// The time of the last modification, in milliseconds since 1970.
     pub modified_ms: Option<u64>,
-    /// The id at the source. It never has the form of a `VersionId`, because such an id finds only versions that were
-    /// written here. Empty only in the tombstone of a version that an import has removed.
+    /// The id at the source. It never has the form of a `VersionId`, because a request with such an id is looked up as
+    /// a native version id. Empty only in the tombstone of a version that an import has removed.
     pub version_id: Option<String>,
 }
 
@@ -246,15 +246,16 @@ impl ObjectVersion {
         original.unwrap_or_else(|| self.stamp.timestamp.unix_ms())
     }
 
-    /// Its place among the versions of its key: the greatest one is the newest. An import gives versions places below
-    /// all that are written here (import-yields).
+    /// Its place among the versions of its key: the greatest one is the newest. The places of imported versions are
+    /// below those of all versions that are written here (import-yields).
     pub fn place(&self) -> Stamp {
         let original = self.original.as_ref().and_then(|original| original.modified_ms);
         place_of(self.stamp, self.version, original)
     }
 
-    /// Whether an import wrote or removed this version, and no client has changed it since (import-yields). Other
-    /// tombstones of imported versions are deletes of clients, and a fall-back takes the place of a write.
+    /// Whether an import wrote or removed this version, and no client has changed it since (import-yields). A tombstone
+    /// counts only if the import withdrew the version; any other tombstone is a client's delete. A fall-back never
+    /// counts, because it stands for a write.
     pub fn is_imported(&self) -> bool {
         let is_fall_back = self.stamp.datacenter.get() == FALL_BACK_DATACENTER;
         let original = self.original.as_ref().filter(|_| !is_fall_back);
@@ -283,8 +284,8 @@ impl ObjectVersion {
     }
 }
 
-/// `ObjectVersion::place` from its parts. A null version has no place in its key, so the place of an imported null
-/// version follows from its original time.
+/// `ObjectVersion::place` from its parts. The row key of a null version contains no place, so the place of an imported
+/// null version follows from its original time.
 pub(crate) fn place_of(stamp: Stamp, version: VersionId, original_ms: Option<u64>) -> Stamp {
     match (version, original_ms) {
         (VersionId::Stamp(place), _) => place,
@@ -295,7 +296,7 @@ pub(crate) fn place_of(stamp: Stamp, version: VersionId, original_ms: Option<u64
 
 /// Distinguishes versions of one key that were written in one millisecond.
 const RANK_BITS: u32 = 14;
-/// The greatest time that has a place, in the year 2109.
+/// The greatest modification time that a place can encode, in the year 2109.
 const PLACED_MS_MAX: u64 = (1 << 42) - 1;
 const IMPORTED_PLACES_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) << RANK_BITS);
 
@@ -455,8 +456,8 @@ pub struct BucketHome {
     pub datacenter: Option<DatacenterId>,
 }
 
-/// Why a partition refuses a bucket's mutations. `apply` refuses them and uploads while any attempt to delete or move
-/// the bucket holds its write freeze (freeze-bucket-everywhere), and in every datacenter except the home
+/// Why a partition refuses a bucket's mutations. `apply` refuses mutations and uploads while any attempt to delete or
+/// move the bucket holds its write freeze (freeze-bucket-everywhere), and in every datacenter except the home
 /// (home-takes-all-writes). In the catalog the row has the undecided attempts of this datacenter: an attempt that is
 /// not listed will never commit anything more.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,8 +23,8 @@ pub struct SealedObjects {
     pub example: Option<(BucketId, ObjectKey)>,
 }
 
-/// Counts the objects, uploads and superseded versions whose sealed data key is `wanted`. Keys that clients keep
-/// (SSE-C) are not the cluster's.
+/// Counts the objects, uploads and superseded versions whose sealed data key is `wanted`. SSE-C objects are skipped,
+/// because a client's key seals their data keys.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

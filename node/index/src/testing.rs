@@ -165,7 +165,7 @@ impl Group {
     pub(crate) fn submit(&mut self, proposal: Proposal) -> Outcome {
         match self.apply(&Command::Local(vec![proposal])) {
             Response::Local(mut outcomes) if outcomes.len() == 1 => outcomes.remove(0),
-            other => panic!("{other:?} to one proposal"),
+            other => panic!("unexpected response to one proposal: {other:?}"),
         }
     }
 
@@ -209,7 +209,7 @@ impl Group {
     pub(crate) fn deliver(&mut self, batch: Batch) -> RemoteOutcome {
         match self.apply(&Command::Remote(batch)) {
             Response::Remote(outcome) => outcome,
-            other => panic!("{other:?} to a batch"),
+            other => panic!("unexpected response to a batch: {other:?}"),
         }
     }
 

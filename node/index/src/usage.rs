@@ -127,8 +127,8 @@ pub fn usage(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> {
     Ok(rows.into_iter().collect())
 }
 
-/// Counts up to `rows_max` rows from `start` on, as far as `counts` accepts their keys. Returns the key after the last
-/// row that was read.
+/// Reads up to `rows_max` rows from `start` on, and counts those whose keys `counts` accepts. Returns the key after the
+/// last row that was read.
 pub(crate) fn count_rows(
     kv: &dyn KvRead,
     start: &[u8],

@@ -6,8 +6,8 @@
 //! the IAM API are rows of the same form, distinguished by `MemberKind`; the key of such a row is its unique id, so
 //! that renaming it does not move the row.
 //!
-//! Invariants: a row is never removed, because a missing row does not mean a deletion; secrets are stored only as
-//! sealed by the gateway, and never appear in `Debug` output.
+//! Invariants: a row is never removed, because a merge could not distinguish a removed row from one that has not
+//! arrived yet; secrets are stored only as sealed by the gateway, and never appear in `Debug` output.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -109,7 +109,7 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// Whether this is its name within its account; names are case-insensitive.
+    /// Whether `name` is this member's name within its account; names are case-insensitive.
     pub fn is_called(&self, name: &str) -> bool {
         self.display_name.to_lowercase() == name.to_lowercase()
     }

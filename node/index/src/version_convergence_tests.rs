@@ -177,5 +177,5 @@ fn check_annotations(row: &crate::ObjectVersion, model: &Model, text: &'static s
 #[test]
 fn versions_deletions_tags_and_locks_converge_in_any_order() {
     let rows: usize = (0..SEEDS).map(run).sum();
-    assert!(rows > 1000, "the runs must leave rows to say anything about them: {rows}");
+    assert!(rows > 1000, "too few rows for a meaningful test: {rows}");
 }

@@ -83,7 +83,7 @@ struct Listing<'q> {
     delimiter: Option<&'q str>,
     /// The key whose latest version has been listed, or precedes the page.
     latest: Option<String>,
-    /// A null version that is listed later among the versions of its key.
+    /// A null version that was read but is not listed yet, because newer versions of its key may follow.
     null: Option<(String, ObjectVersion)>,
     page: VersionListPage,
 }

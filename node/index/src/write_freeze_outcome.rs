@@ -1,9 +1,10 @@
 //! The outcome of an attempt to delete a bucket or to move its home, according to the catalog of the datacenter that
 //! coordinated it (freeze-bucket-everywhere).
 //!
-//! A member checks this before it lifts an abandoned write freeze, because the coordinator may have died. Invariants:
-//! an attempt raises the catalog's write freeze before any other, once, and commits only while it holds that one. An
-//! attempt that does not hold it will therefore never commit, and everything that it has committed is in the same view.
+//! The coordinator may have died, so a member checks the outcome before it lifts an abandoned write freeze. Invariants:
+//! an attempt raises the write freeze in the catalog first, and only once. It commits only while it holds that write
+//! freeze. So an attempt that no longer holds it will never commit, and the view that shows this also shows everything
+//! that the attempt has committed.
 
 use meridian_types::BucketId;
 
@@ -20,8 +21,8 @@ pub enum WriteFreezeOutcome {
     Undecided,
     /// The bucket is deleted: its write freezes are permanent, and refuse late mutations under its id.
     Deleted,
-    /// It will never commit: its write freezes are lifted by the entry that sets the bucket's home, if it ever had one
-    /// (home-takes-all-writes).
+    /// The attempt will commit nothing more, so its write freezes can be lifted. If the bucket ever had a home, the
+    /// entry that lifts them also records `home` (home-takes-all-writes).
     Over { home: Option<BucketHome> },
 }
 
@@ -44,7 +45,7 @@ pub fn write_freeze_outcome(
     Ok(WriteFreezeOutcome::Over { home: bucket_by_id(catalog, bucket)?.and_then(|row| row.home()) })
 }
 
-/// Whether the bucket with that id is deleted, as far as this catalog knows. Its name may have a new bucket.
+/// Whether the bucket with that id is deleted, as far as this catalog knows. A new bucket may have reused its name.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -65,8 +66,9 @@ pub struct WriteFreezePage {
     pub next: Option<BucketId>,
 }
 
-/// At most `limit` open write freezes after `after`, by bucket id: those that attempts hold, except for buckets that
-/// are known to be deleted. Costs one read if there is none, however many existed earlier.
+/// Returns at most `limit` open write freezes after `after`, ordered by bucket id. A write freeze is open if an attempt
+/// holds it and its bucket is not known to be deleted. If none is open, this costs one read, however many existed
+/// earlier.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -97,8 +99,8 @@ pub fn open_write_freezes(
     Ok(WriteFreezePage { write_freezes, next })
 }
 
-/// Buckets after `after` whose write freezes are held by attempts, found without marks. Partitions written by older
-/// versions have no marks until a write freeze is next raised or lifted.
+/// Buckets after `after` whose write freezes are held by attempts, found by a scan of all write freeze rows. Partitions
+/// written by older versions have no `OPEN_WRITE_FREEZES` index until a write freeze is next raised or lifted.
 pub(crate) fn held_write_freezes(
     kv: &dyn KvRead,
     after: Option<BucketId>,

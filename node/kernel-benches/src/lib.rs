@@ -1,1 +1,1 @@
-//! Nothing: the benches are in `benches/`.
+//! This library is empty. The benchmarks are in `benches/`.

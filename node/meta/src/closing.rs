@@ -1,10 +1,10 @@
-//! Closes the partitions of this node while there are few or no writes, so that idle partitions do not look like lag.
+//! Advances the closed timestamps of this node's partitions, so that idle partitions do not appear to lag.
 //!
 //! All partitions are closed at the same timestamp and tick, so that one sync serves them all. Closing on demand
 //! (`Meta::close`), closing bytes (`volume`) and closing the volume registry (`control`) are done elsewhere.
 //!
-//! Invariants: at most one tick in `closed_interval_ms`; a tick follows activity within that interval, and otherwise
-//! comes within `closed_interval_idle_ms`.
+//! Invariants: ticks are at least `closed_interval_ms` apart. After activity, the next tick comes within that interval.
+//! Without activity, it comes within `closed_interval_idle_ms`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Copies of partitions from other datacenters, and logs that are cut although not every member has them
+//! Full copies of partitions from other datacenters, and the truncation of logs that some members still need
 //! (absence-is-merged, trim-the-released).
 //!
 //! Invariant: the rows of a part are merged by one committed command, which also records the progress of the copy.
@@ -52,8 +52,8 @@ impl Meta {
         Ok(self.copy_command(partition, Command::EndCopyPhase { began, phase }).await?.0)
     }
 
-    /// Removes entries of a log that some members still need, in a partition that this node leads: they will copy the
-    /// partition. Returns true if more is due: repeat the call.
+    /// Removes log entries in a partition that this node leads, although some members still need them. Those members
+    /// will need a full copy of the partition. Returns true if more entries remain to be removed: repeat the call.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.

@@ -42,8 +42,8 @@ pub enum MetaError {
     /// A write or a sync failed earlier on this node (failed-sync-is-final): it accepts no writes and serves no reads
     /// until it is restarted.
     #[error(
-        "partition {partition}: the disk of this node has failed, nothing is taken from it or given to it: {reason}; \
-             see to the disk and restart the node, or use another one"
+        "partition {partition}: the disk of this node has failed, so the node serves no reads or writes: {reason}; \
+             repair the disk and restart the node, or use another node"
     )]
     DiskFailed { partition: PartitionId, reason: String },
 }

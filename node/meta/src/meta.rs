@@ -41,7 +41,7 @@ const GROUPS_ASKED_MAX: usize = 64;
 #[derive(Debug, Clone)]
 pub struct MetaConfig {
     pub datacenter: DatacenterId,
-    /// The cluster's P, without the catalog.
+    /// The number of partitions in the cluster, not counting the catalog.
     pub partitions: u16,
     /// The members of each partition's group, in the order of the partitions.
     pub groups: Vec<GroupMembers>,
@@ -56,13 +56,13 @@ pub struct MetaConfig {
 }
 
 impl MetaConfig {
-    /// All groups have the same members; default intervals: 1 s, 3 s, 5 s.
+    /// Gives all groups the same members. The defaults are: close after 1 s, or 3 s when idle; a call may take 5 s.
     pub fn new(datacenter: DatacenterId, partitions: u16, members: BTreeSet<NodeId>) -> Self {
         let members = GroupMembers::from(members);
         Self::placed(datacenter, vec![members.clone(); usize::from(partitions)], members)
     }
 
-    /// Each group has its own members; P is the number of `groups`, at most `PARTITIONS_MAX`.
+    /// Gives each group its own members. There is one partition per element of `groups`, at most `PARTITIONS_MAX`.
     pub fn placed(datacenter: DatacenterId, groups: Vec<GroupMembers>, catalog: GroupMembers) -> Self {
         let partitions = u16::try_from(groups.len()).expect("at most PARTITIONS_MAX partitions");
         Self {
@@ -169,8 +169,8 @@ impl Meta {
         self.inner.plan.send_replace(Some(Arc::new(self.members(plan))));
     }
 
-    /// Whether all groups have the members of the plan, as their leaders report: then the next plan can be made. False
-    /// also while a group has no leader.
+    /// Whether the leaders of all groups report the members of the plan. Only then can the next plan be made. Returns
+    /// false while a group has no leader.
     pub async fn has_reached(&self, plan: &GroupPlan) -> bool {
         let groups = all_partitions(self.inner.partitions).map(GroupId::partition).zip(self.members(plan));
         let mut reached = futures::stream::iter(groups)
@@ -242,8 +242,8 @@ impl Meta {
     /// Proposes a batch of another datacenter's log; the clock observes its greatest stamp first (stamps-only-rise).
     ///
     /// # Errors
-    /// After `Skewed` it was not proposed. After `Unknown` the caller may repeat the same batch: `apply` ignores one
-    /// that is not the next (entry-never-skipped).
+    /// After `Skewed` the batch was not proposed. After `Unknown` the caller may repeat the same batch, because `apply`
+    /// ignores a batch that does not start at the cursor (entry-never-skipped).
     pub async fn apply_remote(&self, partition: PartitionId, batch: Batch) -> Result<RemoteOutcome, MetaError> {
         let slot = self.slot(partition)?;
         match slot.propose_entry(EntryCommand::Remote(batch)).await? {
@@ -321,8 +321,8 @@ impl Meta {
         self.slot(partition)?.write_freeze(bucket, attempt, raised).await
     }
 
-    /// Adopts a bucket's home from the catalog in one partition, and lifts the write freeze of the attempt that set it
-    /// (freeze-bucket-everywhere, home-takes-all-writes).
+    /// Records a bucket's home in one partition, as the catalog has committed it. Also lifts the write freeze of the
+    /// attempt that set the home (freeze-bucket-everywhere, home-takes-all-writes).
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -371,7 +371,7 @@ impl Meta {
         self.command(partition, Command::TrimLog { origin, through }, "the end of a log").await
     }
 
-    /// From now on a partition that this node leads writes tombstones where listings do not scan them.
+    /// Makes a partition that this node leads write future tombstones to a key range that listings do not scan.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -379,8 +379,8 @@ impl Meta {
         self.command(partition, Command::SeparateTombstones, "the place of tombstones").await.map(drop)
     }
 
-    /// Counts further rows for the usage of buckets, in a partition that this node leads. Returns true if more are
-    /// left: repeat the call.
+    /// Adds the next batch of rows to the usage counters of buckets, in a partition that this node leads. Returns true
+    /// if more rows are left: repeat the call.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -421,7 +421,7 @@ impl Meta {
         self.command(partition, Command::ForgetRenames { stamps }, "completed renames").await.map(drop)
     }
 
-    /// Proposes a command whose response is `Done`, or reports whether more is due.
+    /// Proposes a command. Returns true if its response says that work remains, and false for `Done`.
     pub(crate) async fn command(
         &self,
         partition: PartitionId,
@@ -448,7 +448,7 @@ impl Meta {
         Ok(())
     }
 
-    /// Requests an early closing because bytes were written that no mutation refers to yet, so that W_data advances.
+    /// Requests an early closing, so that W_data advances. Call it after writing bytes that no mutation refers to yet.
     pub fn close_soon(&self) {
         self.inner.activity.notify_one();
     }
@@ -458,7 +458,7 @@ impl Meta {
         all_partitions(self.inner.partitions)
     }
 
-    /// The cluster's P, without the catalog.
+    /// The number of partitions in the cluster, not counting the catalog.
     pub fn partition_count(&self) -> u16 {
         self.inner.partitions
     }

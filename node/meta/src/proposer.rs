@@ -77,7 +77,7 @@ enum Flight {
     Entry { reply: oneshot::Sender<Result<Response, MetaError>>, is_activity: bool },
 }
 
-/// A proposal in flight, with everything that a new stamp requires.
+/// A proposal in flight. It keeps what is needed to stamp and propose it again.
 struct Flying {
     proposal: Proposal,
     seen: Timestamp,
@@ -301,7 +301,7 @@ impl Proposer {
                 ClockError::WaitForBound { .. } | ClockError::RestartWait { .. } | ClockError::WallClockJumped { .. },
             ) => tokio::time::timeout_at(deadline, self.clock.next_waiting()).await.map_err(|_| MetaError::Clock {
                 partition: self.partition,
-                reason: "the clock waits for longer than the proposal may".to_owned(),
+                reason: "timed out waiting for the clock".to_owned(),
             })?,
             other => other,
         };

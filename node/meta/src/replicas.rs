@@ -213,7 +213,7 @@ impl Follower {
         replica.slot.route.read(CATCH_UP_WAIT).await.is_ok()
     }
 
-    /// Starts a replica that does not run, and uses it once it has caught up.
+    /// Starts the replica if it is not running yet. A later call puts it into its slot once it has caught up.
     async fn join(&mut self, index: usize, members: &GroupMembers, has_caught_up: bool) {
         let partition = self.partitions[index];
         if let Some(replica) = self.replicas.get(&partition) {
@@ -237,7 +237,7 @@ impl Follower {
                 self.leaving.remove(&partition);
                 self.replicas.insert(partition, replica);
             }
-            Err(error) => tracing::warn!(%error, "a new replica does not start yet"),
+            Err(error) => tracing::warn!(%error, "could not start a new replica; will retry"),
         }
     }
 

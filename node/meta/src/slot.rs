@@ -30,7 +30,7 @@ pub(crate) const PROPOSALS_WAITING_MAX: usize = 4096;
 /// Most bytes of proposals that wait for their partition or are in flight.
 const PROPOSALS_SIZE_MAX: usize = 32 << 20;
 
-/// The part of a call's time limit within which it must be stamped.
+/// The fraction of a call's time limit within which its proposal must get a stamp.
 const STAMP_WAIT_SHARE: f32 = 0.75;
 
 /// Time limit of one request to the leader, short enough that a new leader can be tried within the call's time limit.

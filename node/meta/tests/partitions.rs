@@ -34,7 +34,7 @@ async fn concurrent_proposals_are_logged_in_stamp_order() {
                 let operation = put(&format!("{writer}/{number}"));
                 let outcome = meta.propose(PARTITION, entropy::request_id(), operation, Timestamp::ZERO).await;
                 let stamp = stamp_of(outcome.unwrap());
-                assert!(last < Some(stamp), "a later call has a later stamp");
+                assert!(last < Some(stamp), "a later call got an earlier stamp");
                 last = Some(stamp);
             }
         })
@@ -106,7 +106,7 @@ async fn stamps_after_a_close_are_above_its_timestamp() {
     for partition in stack.meta.partitions() {
         assert!(closed(&stack.meta, partition) >= later, "partition {partition}");
     }
-    assert!(stack.meta.close(PARTITION, at).await.unwrap() >= later, "never back");
+    assert!(stack.meta.close(PARTITION, at).await.unwrap() >= later, "the closed timestamp went back");
     stack.stop().await;
 }
 
@@ -154,7 +154,7 @@ async fn skewed_batches_are_not_proposed_and_valid_ones_advance_the_clock() {
     assert_eq!(cursor(&stack).position.sequence, Sequence::ZERO);
     assert!(
         stack.put_stamped("k").await.timestamp < stack.clock.wall().plus_ms(SKEW_MS_MAX),
-        "the skewed one was not merged"
+        "the clock must not observe the stamp of the skewed batch"
     );
 
     let remote = stack.clock.wall().plus_ms(SKEW_MS_MAX / 2);
@@ -167,7 +167,7 @@ async fn skewed_batches_are_not_proposed_and_valid_ones_advance_the_clock() {
     assert_eq!(cursor(&stack).position.sequence, Sequence(1));
     assert!(
         stack.put_stamped("remote").await.timestamp > remote,
-        "an overwrite of what was read wins (stamps-only-rise)"
+        "an overwrite must be stamped above the remote write (stamps-only-rise)"
     );
     stack.stop().await;
 }
@@ -218,7 +218,7 @@ async fn a_wall_clock_set_back_refuses_writes_but_not_reads() {
     let refused = stack.put("k").await;
     assert!(
         matches!(refused, Err(MetaError::Clock { .. })),
-        "stamps-below-durable-bound: never below what was stamped: {refused:?}"
+        "stamps-below-durable-bound: a write must be refused while the clock is behind earlier stamps: {refused:?}"
     );
     let view = stack.meta.read(PARTITION).await.unwrap();
     assert_eq!(queries::object(&view, bucket(), &"k".parse().unwrap()).unwrap().unwrap().stamp, ahead);
@@ -237,8 +237,8 @@ async fn a_full_queue_rejects_proposals_and_applies_accepted_ones() {
     assert_eq!(stored + busy, keys.len());
     let stamps: BTreeSet<_> =
         outcomes.into_iter().filter_map(Result::ok).map(|outcome| stamp_of(outcome).timestamp).collect();
-    assert_eq!(stamps.len(), stored, "every mutation has a stamp of its own");
-    assert_eq!(stack.log().len(), stored, "what was refused was not applied");
+    assert_eq!(stamps.len(), stored, "two mutations have the same stamp");
+    assert_eq!(stack.log().len(), stored, "the log must contain exactly the accepted proposals");
     stack.stop().await;
 }
 
@@ -274,13 +274,13 @@ async fn after_a_failed_sync_all_proposals_fail_immediately_with_the_cause() {
     stack.put_stamped("before").await;
     failing.store(true, Ordering::Relaxed);
     let lost = stack.put("lost").await;
-    assert_eq!(lost, Err(MetaError::Unknown { partition: PARTITION }), "nobody knows what the disk has of it");
+    assert_eq!(lost, Err(MetaError::Unknown { partition: PARTITION }), "a failed sync must give an unknown outcome");
 
     let began = Instant::now();
     let is_said = |error: Option<MetaError>| matches!(&error, Some(MetaError::DiskFailed { reason, .. }) if reason.contains("injected"));
     assert!(is_said(stack.put("after").await.err()));
     assert!(is_said(stack.meta.read(PARTITION).await.err()));
-    assert!(is_said(stack.meta.read(PartitionId::CATALOG).await.err()), "one disk has them all");
+    assert!(is_said(stack.meta.read(PartitionId::CATALOG).await.err()), "the catalog is on the same disk");
     assert!(is_said(stack.meta.close(PARTITION, stack.clock.wall()).await.err()));
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
     stack.stop().await;

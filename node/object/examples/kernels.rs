@@ -8,7 +8,8 @@
 #[path = "../kernels/mod.rs"]
 mod kernels;
 
-/// The allocator of `meridian`. With the system's, counts depend on the heap's start address.
+/// The same allocator as in `meridian`. With the system allocator, instruction counts depend on the heap's start
+/// address.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -18,8 +19,8 @@ fn main() {
         kernels::KERNELS.iter().for_each(|(name, _)| println!("{name}"));
         return;
     };
-    let times: u64 = arguments.next().and_then(|times| times.parse().ok()).expect("how many times");
-    let (_, prepare) = kernels::KERNELS.iter().find(|(known, _)| *known == name).expect("a kernel's name");
+    let times: u64 = arguments.next().and_then(|times| times.parse().ok()).expect("a number of runs");
+    let (_, prepare) = kernels::KERNELS.iter().find(|(known, _)| *known == name).expect("unknown kernel name");
     let mut run = prepare();
     (0..times).for_each(|_| run());
 }

@@ -50,7 +50,7 @@ pub const KERNELS: [Kernel; 9] = [
 ];
 
 fn here() -> DatacenterId {
-    DatacenterId::new(1).expect("1 is one")
+    DatacenterId::new(1).expect("a valid datacenter id")
 }
 
 fn stamp(number: u64) -> Stamp {
@@ -58,7 +58,7 @@ fn stamp(number: u64) -> Stamp {
 }
 
 fn volume_id() -> VolumeId {
-    VolumeId::new(3, here()).expect("3 is one")
+    VolumeId::new(3, here()).expect("a valid volume id")
 }
 
 fn key(number: u64) -> ObjectKey {
@@ -110,7 +110,7 @@ fn insert() -> Run {
         }
         number += 1;
         apply_put(&mut kv, number);
-        assert_eq!(queries::state(&kv).expect("a whole index").next, Sequence(number + 1));
+        assert_eq!(queries::state(&kv).expect("read the index").next, Sequence(number + 1));
     })
 }
 
@@ -119,7 +119,7 @@ fn lookup() -> Run {
     let (kv, mut turn) = (index(), 0);
     Box::new(move || {
         turn += 1;
-        let found = queries::object_row(&kv, BUCKET, &key(1 + turn % OBJECTS)).expect("a whole index");
+        let found = queries::object_row(&kv, BUCKET, &key(1 + turn % OBJECTS)).expect("read the index");
         assert!(found.is_some());
     })
 }
@@ -128,7 +128,7 @@ fn list_page() -> Run {
     let kv = index();
     let query = ListQuery { after: Some(key(500).as_str().to_owned()), limit: PAGE_KEYS, ..ListQuery::default() };
     Box::new(move || {
-        let page = queries::list(&kv, BUCKET, &query).expect("a whole index");
+        let page = queries::list(&kv, BUCKET, &query).expect("read the index");
         assert_eq!((page.entries.len(), page.truncated), (PAGE_KEYS, true));
     })
 }

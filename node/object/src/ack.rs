@@ -2,8 +2,9 @@
 //! (remote-ack-needs-bytes).
 //!
 //! A request's `RequestTrace` records its writes and the location of their bytes. The gateways call `await_ack` with
-//! the trace before they respond with success. The bytes are awaited in every datacenter that mirrors one of the
-//! volumes. A mutation without bytes is awaited in as many other datacenters as the bucket's code names, at least one.
+//! the trace before they respond with success. A write with bytes waits for every datacenter that mirrors one of its
+//! volumes. A mutation without bytes waits for as many other datacenters as the bucket's replica code names, and for at
+//! least one.
 //!
 //! Invariants: the write is durable here before the wait begins, and is kept whatever the result of the wait is; a
 //! write that would have no copy elsewhere is refused before any byte of it is accepted; a datacenter counts as having
@@ -66,8 +67,8 @@ impl Objects {
     /// Parses the value of a request's `x-meridian-ack`.
     ///
     /// # Errors
-    /// `InvalidArgument`: another value, or no other datacenter could have the write; `Busy`: the maximum number of
-    /// writes is waiting.
+    /// `InvalidArgument`: the value is neither `local` nor `remote`, or the cluster has no other datacenter; `Busy`:
+    /// the maximum number of writes is waiting.
     pub fn ack(&self, value: Option<&[u8]>) -> Result<AckTurn, ObjectError> {
         let refused = |reason: &str| ObjectError::InvalidArgument { argument: ACK_HEADER, reason: reason.to_owned() };
         match value {
@@ -78,7 +79,7 @@ impl Objects {
                 Ok(AckTurn { ack: Ack::Remote, _turn: Some(turn) })
             }
             Some(b"remote") => Err(refused("this cluster has no other datacenter")),
-            Some(_) => Err(refused("write local or remote")),
+            Some(_) => Err(refused("must be local or remote")),
         }
     }
 
@@ -148,7 +149,7 @@ impl Inner {
         volumes.iter().filter_map(|volume| self.control.volume(*volume)).any(|record| record.mirrors.is_empty())
     }
 
-    /// Refuses bytes that would have no copy elsewhere if the client waits for one.
+    /// Refuses the write if the client waits for a remote copy but the replica code keeps none.
     pub(crate) fn check_copies(&self, copies: u8) -> Result<(), ObjectError> {
         if self.trace.ack() == Ack::Remote && copies == 0 {
             let reason = "the bucket's code keeps no copy in another datacenter".to_owned();

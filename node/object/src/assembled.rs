@@ -1,8 +1,8 @@
 //! Validates what a client states about the object that a Complete assembles from its parts, and computes its checksum
 //! and size.
 //!
-//! Invariants: the ETags that `apply` compares identify the parts, so the results of this module still hold in `apply`.
-//! Lists of parts that `apply` refuses anyway are not refused here.
+//! Invariants: `apply` compares the ETags of the parts, so it assembles the same parts that this module has checked.
+//! This module does not refuse lists of parts that `apply` refuses anyway.
 
 use std::collections::BTreeMap;
 
@@ -111,7 +111,7 @@ pub(crate) fn assembled_checksums(
         return Err(ObjectError::Refused { code: "InvalidRequest", message });
     }
     let claimed = request.checksums.first();
-    // If Create names no algorithm, the client's current one is used, otherwise the default (S3).
+    // If Create named no algorithm, the algorithm of this Complete request is used, or else the default (S3).
     let of_client =
         claimed.map(|claimed| UploadChecksum { algorithm: claimed.algorithm, composite: claimed.composite });
     let of_all = UploadChecksum { algorithm: ALGORITHM_DEFAULT, composite: false };

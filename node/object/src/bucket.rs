@@ -105,11 +105,11 @@ impl Objects {
                 done => return done.map(Ok),
             }
         }
-        Err(ObjectError::Busy("too many change this document at once"))
+        Err(ObjectError::Busy("too many concurrent changes of this document"))
     }
 
-    /// Whether new volumes can have this code: x is checked against the cluster's members, y and z against the nodes of
-    /// this datacenter (code-fits-machines).
+    /// Checks that new volumes can have the replica code `xyz`: x against the cluster's members, y and z against the
+    /// nodes of this datacenter (code-fits-machines).
     ///
     /// # Errors
     /// `InvalidArgument` that names what is missing; `Unavailable` while this datacenter accepts no writes.
@@ -145,7 +145,7 @@ impl Inner {
     /// The active bucket with this name. It is read from this node's applied state, and from the leader only if it is
     /// missing there.
     pub(crate) async fn bucket_row(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
-        // Read before the view: a row cached under this number is at least as recent.
+        // Read the counter before the view, so that a row cached under this counter value is at least as recent.
         let applied = self.meta.applied(PartitionId::CATALOG).map_err(meta_error)?;
         if let Some(row) = self.bucket_cache.get(applied, name) {
             self.trace.note_copies(self.code_of(&row).other_datacenters());

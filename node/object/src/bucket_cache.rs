@@ -1,6 +1,6 @@
 //! Caches the rows of buckets that requests have read since this node last applied a catalog entry.
 //!
-//! The cache saves each request a snapshot of the store and the decoding of a row, several times over. The caller
+//! Without the cache, each request would take a snapshot of the store and decode the row several times. The caller
 //! decides how recent a row must be.
 //!
 //! Invariants: a row is returned only for the number of applied entries that it was cached at, so that a change is

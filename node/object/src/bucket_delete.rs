@@ -1,9 +1,9 @@
 //! Deletion of a bucket: a two-phase agreement of all members (freeze-bucket-everywhere).
 //!
-//! Every datacenter freezes the bucket (`freezing`), and reports its log positions and whether the bucket is empty
-//! there. When those logs are applied here and the bucket is empty everywhere, the deletion commits in the catalog;
-//! otherwise the write freezes are lifted. A member that still has to apply deletes that were acknowledged here is
-//! queried again. A deletion is completed even if its client has disconnected.
+//! Every datacenter freezes the bucket (`write_freezing`), and reports its log positions and whether the bucket is
+//! empty there. When those logs are applied here and the bucket is empty everywhere, the deletion commits in the
+//! catalog; otherwise the write freezes are lifted. A member that still has to apply deletes that were acknowledged
+//! here is queried again. A deletion is completed even if its client has disconnected.
 //!
 //! Invariants: nothing is deleted until every member has responded; write freezes are lifted only when the deletion
 //! provably was not committed and never will be.
@@ -24,7 +24,7 @@ impl Objects {
     pub async fn delete_bucket(&self, name: &BucketName) -> Result<(), ObjectError> {
         let bucket = self.inner.bucket_row_linearizable(name).await?.id;
         if !is_empty(&self.inner.meta, bucket).await? {
-            return Err(ObjectError::BucketNotEmpty(name.clone())); // no write freeze for this common mistake
+            return Err(ObjectError::BucketNotEmpty(name.clone())); // a common mistake: fail before freezing
         }
         let Some(write_freezing) = WriteFreezeCoordinator::start(&self.inner, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
@@ -58,7 +58,7 @@ impl Deleting {
             Err(error) => error,
         };
         match self.write_freezing.give_up().await {
-            // The response was lost, and the attempt is over: it was committed.
+            // The response to the commit was lost, but the catalog shows that the bucket is deleted.
             Some(WriteFreezeOutcome::Deleted) if !proposed.certain => Ok(()),
             _ => Err(error),
         }
@@ -75,13 +75,14 @@ impl Deleting {
         let mut others = self.write_freezing.raise_elsewhere().await?;
         let deadline = Instant::now() + LOGS_WAIT;
         self.write_freezing.await_logs(&others, |_| true, deadline).await?;
-        // Entries that arrived meanwhile were written before their origin's write freeze, and may be permanent.
+        // Check again: the entries that were just applied predate their origin's write freeze, and may have added
+        // objects.
         if !is_empty(&self.inner.meta, self.bucket).await? {
             return Err(ObjectError::BucketNotEmpty(name.clone()));
         }
-        // Every mutation before the write freezes is applied here, and no object is left: members that still have
-        // objects will apply their deletes. The result for a client that empties a bucket and then deletes it must not
-        // depend on how fast that is.
+        // Every mutation from before the write freezes is applied here, and no object is left. So a member that still
+        // has objects is only lagging. Wait for it: a client that empties a bucket and then deletes it must not get
+        // `BucketNotEmpty` because of replication lag.
         while let Some(lagging) = others.iter().find(|report| !report.empty) {
             if Instant::now() >= deadline {
                 let datacenter = lagging.datacenter;

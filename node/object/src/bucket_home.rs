@@ -56,11 +56,11 @@ impl Objects {
         bucket.settings.home.map(|home| self.inner.name_of(home))
     }
 
-    /// The other datacenter that accepts a bucket's writes, from this node's state without any request.
+    /// The bucket's home, if that is another datacenter. Uses only this node's state, and sends no request.
     pub fn home_elsewhere(&self, bucket: &BucketName) -> Option<DatacenterId> {
         let inner = &self.inner;
-        // Read before the view, as in `bucket_row`; but nothing is noted for the session, because the home's response
-        // contains its own token.
+        // Read the counter before the view, as in `bucket_row`. The read is not added to the causal token, because the
+        // home's response contains its own token.
         let applied = inner.meta.applied(PartitionId::CATALOG).ok()?;
         let row = match inner.bucket_cache.get(applied, bucket) {
             Some(row) => row,
@@ -78,7 +78,7 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchBucket`; `BucketBeingDeleted` when a deletion or move of it is in progress; `Unavailable` naming an
-    /// unreachable datacenter: then the home is unchanged, or the error states that it has moved.
+    /// unreachable datacenter. In that case the home is unchanged, unless the error says that the change is committed.
     pub async fn set_home(&self, name: &BucketName, home: Option<DatacenterId>) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.inner.bucket_row_linearizable(name).await?;
         if home.is_none() && row.home().is_none() {
@@ -193,13 +193,14 @@ async fn agree(write_freezing: &WriteFreezeCoordinator, home: Option<DatacenterI
     loop {
         let reports = write_freezing.raise().await?;
         let Some((behind, origin)) = home.and_then(|home| Some((home, first_missing_at(&reports, home)?))) else {
-            // The catalogs' entries are needed here: the change must be stamped above an earlier one of another member.
+            // Wait for the catalog logs of the other members, so that this change is stamped above their earlier
+            // changes.
             return write_freezing.await_logs(&reports, PartitionId::is_catalog, deadline).await;
         };
         if Instant::now() >= deadline {
             let reason = format!(
-                "datacenter {behind}, which is to be the home, has not applied all that datacenter {origin} has taken yet; the \
-                 home stays where it was: wait until it has, and move it again"
+                "the new home, datacenter {behind}, has not applied all writes of datacenter {origin} yet; the home \
+                 is unchanged: wait until it has caught up, and try again"
             );
             return Err(ObjectError::unavailable(reason));
         }
@@ -215,8 +216,8 @@ async fn release_everywhere(write_freezing: &WriteFreezeCoordinator) -> Result<(
         let Err(error) = write_freezing.end().await else { return Ok(()) };
         if Instant::now() >= deadline {
             let reason = format!(
-                "the change is committed, but a datacenter could not be reached, and refuses the bucket's writes until it can \
-                 reach this one: {error}"
+                "the change is committed, but a datacenter could not be reached, and refuses the bucket's writes until \
+                 it can reach this one: {error}"
             );
             return Err(ObjectError::unavailable(reason));
         }

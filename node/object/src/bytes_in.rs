@@ -103,7 +103,7 @@ impl UncommittedChunks {
     async fn settle(&mut self, in_flight_max: usize) -> Result<(), ObjectError> {
         while self.appends.len() > in_flight_max {
             let append = self.appends.front_mut().expect("there are more than in_flight_max");
-            let ended = append.end().await; // popped only now: a dropped request leaves it to `drop`
+            let ended = append.end().await; // pop afterwards, so that `drop` finds it if this is cancelled
             self.appends.pop_front();
             ended?.append_to(&mut self.chunks, self.whole_length);
         }
@@ -191,8 +191,9 @@ struct Names {
 }
 
 impl Names {
-    /// A fid for a chunk that is followed by at least `more` others, as far as is known. `None` lets a single chunk's
-    /// append choose its fid, also after an error here, which the append will then report.
+    /// Returns the fid for a chunk that is expected to be followed by at least `more` others. `None` means that the
+    /// append chooses the fid itself. This happens for a single chunk, and after an error here, which the append will
+    /// then report.
     async fn take(&mut self, inner: &Inner, code: ReplicaCode, more: usize) -> Option<Fid> {
         if self.left == 0 && more == 0 {
             return None;
@@ -346,11 +347,11 @@ fn control_error(error: ControlError) -> ObjectError {
             ObjectError::InvalidArgument { argument: "replication", reason: error.to_string() }
         }
         ControlError::NoWritableVolume { code, reason } => {
-            ObjectError::unavailable(format!("no volume of code {code} takes bytes now: {reason}"))
+            ObjectError::unavailable(format!("no volume of code {code} accepts writes now: {reason}"))
         }
         error => {
             tracing::error!(%error, "no volume for the bytes");
-            ObjectError::unavailable("no volume takes bytes now")
+            ObjectError::unavailable("no volume accepts writes now")
         }
     }
 }
@@ -364,7 +365,7 @@ impl Inner {
                 Err(error) if error.is_no_such_needle() => {}
                 Err(error) => {
                     self.replicas.write_is_unknown(fid.volume);
-                    tracing::debug!(?fid, %error, "an orphan chunk stays");
+                    tracing::debug!(?fid, %error, "could not delete an orphan chunk");
                 }
             }
         });

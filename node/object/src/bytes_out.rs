@@ -27,15 +27,16 @@ use crate::{ByteStream, ObjectError, RemoteError, StreamError};
 
 /// Largest piece of a local chunk.
 const LOCAL_PIECE_SIZE_MAX: u32 = 1 << 20;
-/// The piece size of a local chunk for a reader that was slow, and, while there are many readers, for all that are not
-/// known to be fast. Volumes verify larger blocks, so the piece is copied out of one, and the rest is read again later.
+/// The piece size of a local chunk for a reader that was slow. While there are many readers, it applies to every reader
+/// that is not known to be fast. Volumes verify larger blocks, so the piece is copied out of its block, and the rest of
+/// the block is read again later.
 const SLOW_PIECE_SIZE: usize = 16 << 10;
 /// The initial piece size for remote chunks, where each piece costs a round trip.
 const REMOTE_PIECE_SIZE_FIRST: u32 = 256 << 10;
 /// How many consecutive bytes a reader must consume quickly to count as fast. The network buffers of a slow reader are
 /// expected to absorb less than this.
 const PROVEN_SIZE: u64 = 512 << 10;
-/// A reader that consumes fewer bytes per second than this is slow, except for a short delay that is not significant.
+/// A reader is slow if it takes longer for a piece than this rate allows, plus a grace period of `DELAY_MAX`.
 const FAST_BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 const DELAY_MAX: Duration = Duration::from_millis(20);
 /// The longest that another datacenter may take for one piece.
@@ -73,8 +74,8 @@ impl Piece {
     }
 }
 
-/// Opens `range` of an object, whose row `lease` names. The first piece is read here, so that missing bytes are an
-/// error of the request and not of its body.
+/// Opens `range` of an object; `lease` names the object's row. The first piece is read here, so that missing bytes fail
+/// the request before the response has begun.
 pub(crate) async fn open_stream(
     inner: &Inner,
     source: &Source<'_>,
@@ -138,7 +139,7 @@ impl Rest {
                     let (piece, permit) = self.small_piece().await?;
                     let is_part = piece.size() <= SLOW_PIECE_SIZE && !self.pieces.is_empty();
                     let bytes = self.inner.read_bytes(piece, self.key.as_deref()).await?;
-                    // The rest of the block would stay in memory with the piece.
+                    // Copy the piece, because a slice would keep its whole block in memory.
                     let bytes = if is_part { Bytes::copy_from_slice(&bytes) } else { bytes };
                     Bytes::from_owner(Reserved { bytes, _permit: permit })
                 }
@@ -325,7 +326,8 @@ impl Pieces {
     }
 }
 
-/// At most `step` bytes further, ending at a boundary of the blocks that volumes verify, unless that is too close.
+/// The end of a piece of at most `step` bytes. It is rounded down to a boundary of the blocks that volumes verify,
+/// unless the piece would then be empty.
 fn end_of_step(from: u32, step: u32) -> u32 {
     let end = from.saturating_add(step);
     let aligned = end / SMALL_SIZE_MAX as u32 * SMALL_SIZE_MAX as u32;

@@ -34,7 +34,7 @@ pub enum Directive {
     Replace,
 }
 
-/// Reads the copied bytes, and returns the checksums of the copy at their end.
+/// Wraps the stream of copied bytes. The returned hook yields the checksums of the copy after the last byte.
 pub type CopyDigest = Box<dyn FnOnce(ByteStream) -> (ByteStream, BodyFinish) + Send>;
 
 pub struct CopyRequest {
@@ -46,7 +46,7 @@ pub struct CopyRequest {
     /// Headers and metadata for `metadata: Replace`, tags for `tags: Replace`.
     pub attributes: Attributes,
     pub condition: Condition,
-    /// The copy differs from its source in ways outside this crate, so a copy of an object onto itself is allowed.
+    /// The request changes something that this crate does not check, so a copy of an object onto itself is allowed.
     pub changes: bool,
     /// `None` keeps the checksum of the source, or recomputes it if it is composite, because the copy has no parts.
     pub digest: Option<CopyDigest>,
@@ -85,7 +85,7 @@ impl Objects {
     ) -> Result<(PutOutcome, ObjectInfo), ObjectError> {
         let (source, data_key) = self.inner.copy_source(&request.source, source_key.as_ref()).await?;
         let source_id = (&request.source.bucket, &request.source.key);
-        // A named version is restored by a copy onto its key (S3).
+        // Copying a named version onto its own key is allowed: this is how S3 clients restore a version.
         let itself = source_id == (&request.bucket, &request.key) && request.source.version.is_none();
         if itself && request.metadata == Directive::Copy && !request.changes {
             return Err(ObjectError::CopyOntoItself);

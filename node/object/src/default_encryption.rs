@@ -21,7 +21,7 @@ const KEY_ID: &str = " key=";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefaultEncryption {
     pub method: DefaultMethod,
-    /// Returned to clients.
+    /// The `BucketKeyEnabled` flag of S3. It is only stored and returned to clients.
     pub bucket_key: bool,
 }
 
@@ -88,7 +88,7 @@ mod tests {
             }
         }
         let named = DefaultEncryption { method: kms(Some("reports")), bucket_key: true };
-        assert_eq!(named.to_text(), "aws:kms bucket-key key=reports", "a form in rows: it never changes");
+        assert_eq!(named.to_text(), "aws:kms bucket-key key=reports", "the stored format must not change");
     }
 
     #[test]

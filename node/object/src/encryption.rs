@@ -194,7 +194,7 @@ impl Inner {
         }
     }
 
-    /// Seals the data key of an object for another name; its bytes stay as they are. `None` for a customer's key.
+    /// Seals the data key of an object for a new object key, without re-encrypting the data. `None` for SSE-C.
     ///
     /// # Errors
     /// Those of `data_key`.

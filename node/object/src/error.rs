@@ -12,13 +12,13 @@ use crate::{StreamError, VersionName};
 pub enum ObjectError {
     #[error("there is no bucket {0}")]
     NoSuchBucket(BucketName),
-    /// For a second deletion or move of the bucket.
+    /// Another deletion of the bucket, or another move of its home, is in progress.
     #[error("bucket {0} is being deleted or its home is moving: retry when that has ended")]
     BucketBeingDeleted(BucketName),
     /// Writes must wait until the bucket's deletion or the move of its home has ended (freeze-bucket-everywhere): 503.
     #[error(
-        "bucket {0} accepts no writes while it is being deleted or its home moves: retry; if this lasts, the datacenter \
-         that began the change is unreachable"
+        "bucket {0} accepts no writes while it is being deleted or its home moves: retry; if this lasts, the \
+         datacenter that began the change is unreachable"
     )]
     BucketFrozen(BucketName),
     /// The name belongs to another owner's bucket.
@@ -47,8 +47,8 @@ pub enum ObjectError {
     UploadElsewhere { upload: UploadId, datacenter: DatacenterId },
     /// Only one other datacenter accepts the bucket's writes (home-takes-all-writes): 503 with advice.
     #[error(
-        "only {home}, the home of bucket {bucket}, accepts its writes: send them there, or retry (the home may have just \
-         moved); an upload that began elsewhere must begin again"
+        "only {home}, the home of bucket {bucket}, accepts its writes: send them there, or retry (the home may have \
+         just moved); an upload that began elsewhere must begin again"
     )]
     HomeElsewhere { bucket: BucketName, home: String },
     /// Writes that the session has seen elsewhere did not arrive within the time limit (session-waits-for-token). The
@@ -118,8 +118,8 @@ pub enum ObjectError {
     /// The write is durable in `region` and is kept, but `datacenters` did not confirm in time that they have it
     /// (remote-ack-needs-bytes): 503.
     #[error(
-        "the write is durable in {region}, but {datacenters} did not acknowledge it in time ({reason}): it is not undone; wait \
-         for the others with `meridian replication wait --until` and the x-meridian-token of this response"
+        "the write is durable in {region}, but {datacenters} did not acknowledge it in time ({reason}): it is not \
+         undone; wait for the others with `meridian replication wait --until` and the x-meridian-token of this response"
     )]
     NotAcknowledged { region: String, datacenters: String, reason: String },
     /// Damage or a bug: stored bytes or rows are invalid (500).

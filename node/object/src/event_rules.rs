@@ -9,8 +9,8 @@
 //! A webhook is named here and defined in the configuration of each node, so that owners of buckets can't make nodes
 //! send requests to arbitrary addresses (ADR 0215). This module sends nothing: `meridian-events` does.
 //!
-//! Invariants: ids are unique in a bucket, because progress is stored under them; only events that are sent can be
-//! requested; a rule keeps the time when it was added, even when other rules or its own filter change, so that a
+//! Invariants: ids are unique in a bucket, because progress is stored under them; a rule can name only events that
+//! Meridian sends; a rule keeps the time when it was added, even when other rules or its own filter change, so that a
 //! datacenter that learns of it later misses none of its events.
 
 use std::collections::BTreeSet;
@@ -31,8 +31,8 @@ pub const EVENT_RULES_MAX: usize = 100;
 const ID_LENGTH_MAX: usize = 255;
 /// Longest prefix or suffix, in bytes (S3).
 const FILTER_LENGTH_MAX: usize = 1024;
-/// A new rule gets the changes from this long before it was added, in milliseconds: the clocks of two nodes differ, and
-/// a change that followed the rule must not look older than it.
+/// A new rule also gets the changes from this many milliseconds before it was added. The clocks of two nodes differ, so
+/// a change that was made after the rule can have an earlier stamp.
 const START_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT;
 const VERSION: u32 = 1;
 const ARGUMENT: &str = "event rule";
@@ -108,7 +108,7 @@ impl EventRule {
     /// A message that states what is wrong with the rule and how to correct it.
     fn check(&self, webhooks: &BTreeSet<String>) -> Result<(), String> {
         if self.id.is_empty() || self.id.len() > ID_LENGTH_MAX || self.id.contains(char::is_control) {
-            return Err(format!("its id has 1 to {ID_LENGTH_MAX} bytes, without control characters"));
+            return Err(format!("its id must have 1 to {ID_LENGTH_MAX} bytes, without control characters"));
         }
         if !webhooks.contains(&self.webhook) {
             let known: Vec<&str> = webhooks.iter().map(String::as_str).collect();
@@ -119,7 +119,7 @@ impl EventRule {
             ));
         }
         if self.prefix.len() > FILTER_LENGTH_MAX || self.suffix.len() > FILTER_LENGTH_MAX {
-            return Err(format!("its prefix and suffix have at most {FILTER_LENGTH_MAX} bytes"));
+            return Err(format!("its prefix and suffix may have at most {FILTER_LENGTH_MAX} bytes"));
         }
         if self.events.is_empty() {
             return Err("it names no event, such as s3:ObjectCreated:*".to_owned());

@@ -1,7 +1,8 @@
 //! Objects with a time to live of their own: files that were written with `ttl=`.
 //!
 //! The expiry time is part of the object's metadata, so it is replicated to every datacenter and kept in copies. Reads
-//! no longer return the object after that time. The lifecycle worker then deletes the object if its bucket is marked.
+//! no longer return the object after that time. The lifecycle worker then deletes the object, but it looks for such
+//! objects only in buckets that are marked with the document `ExpiringObjects`.
 //!
 //! Invariant: a bucket is marked before its first such object is written, so that each of them is deleted.
 
@@ -34,8 +35,8 @@ impl Objects {
         attributes
     }
 
-    /// Marks the bucket of a new object that has a time to live: a file, a copy of one, or one to which an S3 client
-    /// gave the metadata.
+    /// Marks the bucket if the new object has a time to live. The object can be a file written with `ttl=`, a copy of
+    /// such a file, or an object on which an S3 client has set the expiry metadata.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`: also while a datacenter runs an older release.

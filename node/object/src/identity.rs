@@ -237,7 +237,7 @@ impl Inner {
         let sealed = unsealed_text(&key.secret_key).ok_or_else(|| damaged("is not base64"))?;
         let opened = self.config.cluster_keys.open(Purpose::SecretKey, access_key, &sealed);
         let opened = opened.map_err(|error| match error {
-            // A retired version was replaced here too, and the row that records this has not arrived yet.
+            // The secret was resealed when its key version was retired, but the new row has not arrived here yet.
             SealError::UnknownKey(_) | SealError::RetiredKey(_) => ObjectError::unavailable(error.to_string()),
             _ => damaged(&error.to_string()),
         })?;

@@ -25,7 +25,7 @@ use crate::{BodyFinish, ByteStream, ObjectError, Objects, RequestedEncryption, V
 /// From this level on, all datacenters understand imports.
 const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
 
-/// The row that an imported version gets if no other version has it.
+/// The preferred position of an imported version among the rows of its key. Another version may already occupy it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImportedSlot {
     /// The version's id at the source is `null`, or the source has no versions.
@@ -95,7 +95,8 @@ impl Objects {
     /// Stores one version.
     ///
     /// # Errors
-    /// Those of `put`; nothing is committed unless it is `Unavailable`. That is also returned if the import has ended.
+    /// Those of `put`. Only after `Unavailable` may the version have been committed. `Unavailable` is also returned if
+    /// the import has ended.
     pub async fn import_version(
         &self,
         bucket: &BucketRow,
@@ -114,8 +115,8 @@ impl Objects {
         };
         let (partition, seen) = (inner.partition(bucket.id, &key), greatest_stamp(&chunks));
         let proposed_chunks = ProposedChunks::new(inner, chunks);
-        // The transfer may have taken long. Once the import has ended, no delete marker would prevent this write from
-        // undoing a delete.
+        // The import may have ended during the transfer. Its delete markers are then removed, so this write could bring
+        // back an object that a client has deleted.
         if !inner.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
             proposed_chunks.discard();
             return Err(ObjectError::unavailable("the import of this bucket has ended meanwhile"));
@@ -273,7 +274,8 @@ impl Objects {
         Ok(stable.meta >= change.stamp.timestamp)
     }
 
-    /// Describes the import of a bucket, or ends it. The secret key of the source is stored sealed, before `text`.
+    /// Sets the import document of a bucket; `None` ends the import. `import` is the secret key of the source and a
+    /// text that describes the import. The document stores the sealed secret, followed by the text.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`: also while a datacenter runs an older release.
@@ -282,15 +284,15 @@ impl Objects {
         name: &BucketName,
         import: Option<(&str, &str)>,
     ) -> Result<Arc<BucketRow>, ObjectError> {
-        self.inner.require_level(IMPORT_LEVEL, "know imports").await?;
+        self.inner.require_level(IMPORT_LEVEL, "support imports").await?;
         let document = import.map(|(secret, text)| format!("{}\n{text}", self.sealed_secret(secret)));
         self.change_bucket(name, SettingChange::Document(DocumentKind::Import, document)).await?;
         self.inner.bucket_row_linearizable(name).await
     }
 
-    /// Changes the text of `set_import`, based on the current one, and the secret if there is a new one. `revise`
-    /// returns `None` to change nothing. Returns whether it was changed: an import that has ended meanwhile does not
-    /// begin again.
+    /// Changes the text that `set_import` stored, and also the secret if a new one is given. `revise` gets the current
+    /// text, and returns `None` to change nothing. Returns whether the document was changed. An import that has ended
+    /// meanwhile is not restarted.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`.

@@ -126,8 +126,8 @@ impl Incoming {
         self.copies * size + self.md5.as_ref().map_or(0, |_| size.min(UNHASHED_SIZE_MAX))
     }
 
-    /// Fills `gathered` up to `size` bytes, or the end of the body. Returns false once the client is too slow for
-    /// memory that others need.
+    /// Fills `gathered` up to `size` bytes, or to the end of the body. Returns false if memory is short and the client
+    /// is too slow to keep its reservation.
     async fn fill(
         &mut self,
         gathered: &mut BytesMut,

@@ -1,13 +1,12 @@
 //! Lifts write freezes whose coordinator failed, or could not reach the partitions that hold them
 //! (freeze-bucket-everywhere).
 //!
-//! Each node periodically checks the write freezes that it can decide about. In the catalog it ends the attempts that
-//! it led itself before its last start; the catalog's leader ends attempts of other nodes that have lasted longer than
-//! any agreement takes. This decides the outcome, because an attempt that lost the catalog's write freeze can't commit.
-//! The leader of each partition queries the outcome of an attempt that holds a write freeze there from the attempt's
-//! datacenter, and lifts the write freeze when the attempt is over. So no notification is needed to lift a write
-//! freeze, and no clock is trusted. The write freezes of a deleted bucket are permanent: the partition records this
-//! once, and later rounds skip them.
+//! Each node checks write freezes periodically. In the catalog, a node aborts the attempts that it coordinated before
+//! its last restart. The catalog's leader also aborts attempts of other nodes that have lasted for `ABANDONED_AFTER`.
+//! To abort an attempt, its write freeze in the catalog is lifted; without it the attempt can't commit. The leader of a
+//! frozen partition asks the attempt's datacenter for the outcome, and lifts the write freeze when the attempt is over.
+//! So lifting a write freeze needs no notification, and does not rely on clocks. The write freezes of a deleted bucket
+//! are permanent: the partition records this once, and later rounds skip them.
 //!
 //! Invariants: a write freeze is lifted only after a response from the catalog that decides its outcome. While that
 //! catalog is unreachable the write freeze stays, because the change that it protects may have been committed. Limits:
@@ -180,7 +179,11 @@ async fn settle(
     let step = lifting(home);
     let steps = partitions.iter().map(|partition| take_step(&inner.meta, *partition, bucket, attempt, step));
     try_join_all(steps).await.map_err(meta_error)?;
-    tracing::info!(%bucket, datacenter = %attempt.datacenter, "the write freeze of a deletion or move that has ended is lifted");
+    tracing::info!(
+        %bucket,
+        datacenter = %attempt.datacenter,
+        "the write freeze of a deletion or move that has ended is lifted"
+    );
     Ok(())
 }
 

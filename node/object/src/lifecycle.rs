@@ -75,8 +75,8 @@ impl LifecycleFilter {
     }
 }
 
-/// The due time of an action that happens `days` after `from_unix_ms`. Real days end at midnight UTC (S3); the
-/// shorter days of tests don't.
+/// The due time of an action that happens `days` after `from_unix_ms`. With real days it is rounded up to midnight UTC
+/// (S3). With the shorter days of tests it is not rounded.
 pub fn due_unix_ms(from_unix_ms: u64, days: u32, day_ms: u64) -> u64 {
     let due = from_unix_ms.saturating_add(u64::from(days).saturating_mul(day_ms));
     if day_ms == DAY_MS { due.div_ceil(DAY_MS).saturating_mul(DAY_MS) } else { due }

@@ -1,11 +1,11 @@
 //! Buckets with a loss budget (`loss-within-budget`): a write is acknowledged at once while another datacenter is at
 //! most that far behind, and otherwise waits until another datacenter has both its log entry and its bytes.
 //!
-//! `meridian_replicator::LossBudget` decides twice: when a write arrives, so that one that would be refused transfers
-//! no bytes, and when it is durable here.
+//! `meridian_replicator::LossBudget` is consulted twice. The first check is when a write arrives, so that a write that
+//! would be refused transfers no bytes. The second is when the write is durable here.
 //!
-//! Invariants: the decision that counts is made after the write was committed; a write that is refused at that point is
-//! kept, and its response says so; at most `REMOTE_WAITS_MAX` writes wait at once.
+//! Invariants: the second check, after the commit, decides the response; a write that is refused at that point is kept,
+//! and its response says so; at most `REMOTE_WAITS_MAX` writes wait at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl Objects {
                 return Err(refused("the bucket's replica code keeps no copy in another datacenter: change it first"));
             }
         }
-        self.inner.require_level(LOSS_BUDGET_LEVEL, "know loss budgets").await?;
+        self.inner.require_level(LOSS_BUDGET_LEVEL, "support loss budgets").await?;
         let text = budget.map(|budget| budget.to_string());
         self.change_bucket(name, SettingChange::Document(DocumentKind::LossBudget, text)).await?;
         self.inner.bucket_row_linearizable(name).await
@@ -146,8 +146,8 @@ impl Inner {
         self.remote.count_budget(of.bucket, BudgetEvent::Refused);
         Err(ObjectError::unavailable(format!(
             "bucket {name} accepts no writes: no other datacenter has received anything for {} s, which is its loss \
-             budget, and none responds. `meridian replication status` shows the links; to accept writes without a copy, \
-             use `meridian bucket set {name} --max-loss {}s --when-unreachable accept`",
+             budget, and none responds. `meridian replication status` shows the links; to accept writes without a \
+             copy, use `meridian bucket set {name} --max-loss {}s --when-unreachable accept`",
             max_loss_ms / 1000,
             max_loss_ms.div_ceil(1000),
             name = row.name,

@@ -50,7 +50,8 @@ pub const MANAGED_POLICIES: [ManagedPolicy; 7] = [
     ManagedPolicy {
         name: "PowerUserAccess",
         id: "ANPAJYRXTHIB4FOVS3ZXS",
-        description: "Provides full access to AWS services and resources, but does not allow management of users and groups.",
+        description: "Provides full access to AWS services and resources, but does not allow management of users and \
+                      groups.",
         document: r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","NotAction":["iam:*","organizations:*","account:*"],"Resource":"*"}]}"#,
     },
     ManagedPolicy {

@@ -1,9 +1,9 @@
 //! Computes the MD5 of several bodies at once. Each body uses one lane of the processor's vector registers.
 //!
 //! The MD5 of one body is sequential and limited to about 0.6 GB per second, and S3 requires one for every object.
-//! Eight bodies in parallel take little longer than one. So one thread of the process hashes all large bodies while
-//! they arrive, as many as there are sending clients. The thread starts hashing when it has pieces of as many bodies as
-//! recently arrived together, eight at most, or when a body waits for its hash. New pieces join between two steps.
+//! Eight bodies in parallel take little longer than one. So a single thread hashes all large bodies while they arrive.
+//! It waits until it has pieces of as many bodies as recently arrived together, eight at most. It starts earlier if a
+//! body waits for its hash. New pieces join between two hashing steps.
 //!
 //! Invariants: a body is hashed in order, because the thread has one piece of it at a time; the digests are those of
 //! `Md5` (tested against another implementation); at most `QUEUE_MAX` pieces wait for the thread, and at most
@@ -164,8 +164,9 @@ struct Piece {
 }
 
 impl Piece {
-    /// Hashes the bytes before the next block boundary, or after the last, separately, because the blocks of all lanes
-    /// begin together. Returns the number of bytes in whole blocks; none at the end of the piece.
+    /// Hashes the partial MD5 blocks at the start and at the end of the piece separately, because parallel hashing
+    /// needs whole blocks in all lanes. Returns the number of remaining bytes in whole blocks, or 0 if the piece is
+    /// finished.
     fn align(&mut self) -> usize {
         let begun = (self.state.bytes_hashed() % BLOCK_SIZE as u64) as usize;
         let before = if begun == 0 { 0 } else { (BLOCK_SIZE - begun).min(self.data.len()) };
@@ -242,7 +243,7 @@ fn step(engine: Md5Many, lanes: Vec<Piece>) -> Vec<Piece> {
     } else if !running.is_empty() {
         let mut states: Vec<Md5State> = running.iter().map(|lane| lane.state).collect();
         let mut inputs: Vec<&[u8]> = running.iter().map(|lane| &lane.data[..size]).collect();
-        // Unused lanes cost nothing, but a count that does not match a register size costs more than using all of them.
+        // Pad the batch to a register size. Unused lanes cost nothing, and a batch of any other size is slower.
         let width = width(engine, running.len());
         states.resize(width, Md5State::new());
         inputs.resize(width, inputs[0]);

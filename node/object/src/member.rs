@@ -1,5 +1,5 @@
-//! The resources that an account creates with the IAM API: its users, groups, roles and policies. They belong to the
-//! account that created them and own nothing.
+//! Members: the users, groups, roles and policies that an account creates with the IAM API. They belong to that account
+//! and own no resources themselves.
 //!
 //! The gateway checks permissions and handles IAM's formats. Invariants: a member's row is stored under its unique id,
 //! which is never reused; its name is unique in its account and kind without regard to case, as far as this datacenter

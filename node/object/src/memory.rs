@@ -16,7 +16,7 @@ use crate::ObjectError;
 /// The most memory held for a client that has not proved to be fast, in bytes. Volumes verify larger needles by blocks
 /// of this size.
 pub(crate) const SMALL_SIZE_MAX: usize = 64 << 10;
-/// The most small pieces at once: as many as a port accepts connections.
+/// The most small pieces at once. It equals the connection limit of a port.
 const SMALL_PIECES_MAX: usize = 4096;
 /// How long a request waits for memory before it is refused with `Busy`.
 pub(crate) const MEMORY_WAIT: Duration = Duration::from_secs(5);
@@ -54,15 +54,16 @@ impl TransferMemory {
         acquire(&self.large, size, wait).await
     }
 
-    /// Reserves memory for a large piece of a read if half of the budget stays free; three quarters, unless the reader
-    /// proved to be fast.
+    /// Reserves memory for a large piece of a read, if enough of the budget stays free. For a reader that proved to be
+    /// fast, half must stay free. For other readers, three quarters must.
     pub(crate) fn spare(&self, size: usize, is_fast: bool) -> Option<OwnedSemaphorePermit> {
         let left = self.large.available_permits().checked_sub(size)?;
         let kept = if is_fast { self.large_size / 2 } else { self.large_size / 4 * 3 };
         (left >= kept).then(|| Arc::clone(&self.large).try_acquire_many_owned(permits(size)).ok())?
     }
 
-    /// Whether an eighth of the budget for small pieces is in use: so many clients at once are mostly slow ones.
+    /// Whether more than an eighth of the budget for small pieces is in use. With so many concurrent clients, most of
+    /// them are probably slow.
     pub(crate) fn has_many_pieces(&self) -> bool {
         const ALL: usize = SMALL_PIECES_MAX * SMALL_SIZE_MAX;
         self.small.available_permits() < ALL / 8 * 7

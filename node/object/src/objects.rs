@@ -27,8 +27,8 @@ use crate::{KmsKeys, ObjectError, OldStore, RemoteBuckets, RemoteBytes, RequestT
 
 /// How long one linearizable read waits for its partition.
 const READ_WAIT: Duration = Duration::from_secs(10);
-/// Two chunks, one being written while the next is filled, and the bytes held for a body's hash. The largest blobs need
-/// more, and are refused if the budget is smaller.
+/// The smallest memory budget. It covers two chunks, one being written while the next is filled, and the bytes held for
+/// a body's hash. The largest blobs need more, and are refused if the budget is too small for them.
 const CHUNK_BUDGET_BYTES_MIN: usize = 2 * CHUNK_SIZE_MAX + UNHASHED_SIZE_MAX;
 
 #[derive(Debug, Clone)]

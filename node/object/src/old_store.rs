@@ -29,7 +29,7 @@ use crate::{
 };
 use crate::{Objects, VersionsPage};
 
-/// The number of keys requested for the pages that follow an empty page (S3).
+/// The page size for reading on after a page in which clients have deleted every object. It is S3's maximum.
 const PAGE_AFTER_EMPTY: usize = 1000;
 /// The most pages of the old store that one listing reads to learn whether folders are empty. Folders that remain
 /// unchecked are listed.
@@ -39,7 +39,7 @@ const FOLDER_PAGES_MAX: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Here {
     Nothing,
-    /// An imported version; `None` stands for the ETag of a delete marker.
+    /// An imported version; `etag` is `None` for a delete marker.
     Imported {
         etag: Option<String>,
         modified_ms: u64,
@@ -436,7 +436,7 @@ pub(crate) fn is_importing(bucket: &BucketRow) -> bool {
     bucket.settings.document(DocumentKind::Import).is_some()
 }
 
-/// The end up to which both pages are complete; `None` without one.
+/// The last position that both pages cover. `None` if neither page is truncated.
 fn common_end<K: Ord>(here: Option<K>, there: Option<K>) -> Option<K> {
     match (here, there) {
         (Some(here), Some(there)) => Some(here.min(there)),

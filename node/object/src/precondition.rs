@@ -43,7 +43,7 @@ impl EtagMatch {
 }
 
 impl Preconditions {
-    /// Checks something that a gateway derived from an object, with an entity tag of its own.
+    /// Checks the preconditions against content that a gateway derived from an object, and that has its own entity tag.
     ///
     /// # Errors
     /// `PreconditionFailed` (412) or `NotModified` (304).

@@ -25,8 +25,8 @@ const TRACED_LEVEL: FeatureLevel = FeatureLevel(2);
 /// The result of a proposal.
 pub(crate) struct Proposed {
     pub(crate) outcome: Result<Outcome, ObjectError>,
-    /// If `outcome` is not a success, nothing of it was or will be committed: its chunks are orphans
-    /// (retry-under-request-id).
+    /// Set if no attempt had an unknown outcome. A failed `outcome` then proves that nothing was or will be committed,
+    /// so the chunks are orphans (retry-under-request-id).
     pub(crate) certain: bool,
 }
 
@@ -70,7 +70,7 @@ impl Inner {
                 MetaError::Unknown { .. } | MetaError::NotLeader { .. } | MetaError::Unavailable { .. }
             );
             if !again || Instant::now() + delay >= deadline {
-                // After an attempt of unknown outcome, a refusal to queue does not apply to the mutation itself.
+                // If an earlier attempt may have committed, the last error proves nothing. Report an unknown outcome.
                 let unknown = MetaError::Unknown { partition };
                 let error = if certain { error } else { unknown };
                 return Proposed { outcome: Err(meta_error(error)), certain };
@@ -141,8 +141,8 @@ pub(crate) fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectEr
         Outcome::InvalidPart(number) => ObjectError::InvalidPart(*number),
         Outcome::InvalidPartOrder => ObjectError::InvalidPartOrder,
         Outcome::PartTooSmall(number) => ObjectError::EntityTooSmall(*number),
-        // The client has to retry, so this is not a conflict: the bucket may remain, or its home may be settled within
-        // a second.
+        // This is not a conflict, and the client should retry: the deletion may fail, or the move of the home may end
+        // within a second.
         Outcome::Frozen => ObjectError::BucketFrozen(bucket.clone()),
         Outcome::BucketGone | Outcome::NoSuchBucket => ObjectError::NoSuchBucket(bucket.clone()),
         Outcome::Locked => ObjectError::Locked,

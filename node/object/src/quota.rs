@@ -36,12 +36,12 @@ use crate::{ObjectError, Objects};
 
 /// From this level on every datacenter understands the quota of a bucket.
 const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
-/// The greatest age of counts that allow a write.
+/// The greatest age of a usage reading on which a write may be allowed.
 const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a write waits for new counts. After that the last known ones decide.
 const USAGE_WAIT: Duration = Duration::from_secs(2);
-/// Exact readings of the same usage begin at least this far apart. Without this limit a client above its quota would
-/// make all partitions count for each of its writes. The writes wait for the next reading and share it.
+/// The minimum interval between exact (linearizable) readings of the same usage. Without it, a client above its quota
+/// would cause a read of all partitions with each write. Such writes wait for the next reading and share it.
 const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The most buckets and accounts whose usage is cached; above it the whole cache is cleared.
 const SUBJECTS_MAX: usize = 1024;
@@ -201,8 +201,8 @@ enum Decision {
 }
 
 impl Known {
-    /// Decides on a write that adds `added`. Only a reading that began at `exact_since` or later may refuse the write.
-    /// If `exact_since` is `None`, any recent reading may.
+    /// Decides on a write that adds `added`. Only an exact reading that began at `exact_since` or later may refuse the
+    /// write. If `exact_since` is `None`, any recent reading may.
     fn decide(&mut self, quota: Quota, added: Stored, exact_since: Option<Instant>, now: Instant) -> Decision {
         // This node's applied state is recent enough to allow a write. A refusal needs everything that was
         // acknowledged, such as a delete through another node.
@@ -262,7 +262,7 @@ impl Objects {
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`: also while a datacenter runs an older release.
     pub async fn set_bucket_quota(&self, name: &BucketName, quota: Quota) -> Result<Arc<BucketRow>, ObjectError> {
-        self.inner.require_level(QUOTA_LEVEL, "know quotas of buckets").await?;
+        self.inner.require_level(QUOTA_LEVEL, "support quotas of buckets").await?;
         self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
         self.inner.bucket_row_linearizable(name).await
     }

@@ -85,11 +85,12 @@ impl Inner {
         };
         let found = found.map_err(index_error)?;
         match &found {
-            // It is the only version of its key; if it is removed, its tombstone has the stamp.
+            // Without versioning this is the only row of its key, and after a delete the tombstone carries the stamp.
+            // So noting the row is enough.
             Some(row) if row.version == VersionId::Null && bucket.settings.versioning == Versioning::Off => {
                 self.trace.note_row(partition, row, self.config.datacenter);
             }
-            // No row shows what removed an earlier version.
+            // A version may have been removed without leaving its stamp in this row. So note the whole partition.
             _ => self.trace.note_view(partition, &view, self.config.datacenter),
         }
         let now_unix_ms = self.now_unix_ms();

@@ -55,12 +55,12 @@ pub trait RemoteBytes: Send + Sync {
         None
     }
 
-    /// Waits, within a limit, before a chunk of `size` bytes is appended, while another reachable datacenter does not
-    /// keep up (`replication_backpressure`).
+    /// Delays the append of a chunk of `size` bytes while a reachable datacenter does not keep up with replication
+    /// (`replication_backpressure`). The delay is limited.
     async fn before_append(&self, _size: usize) {}
 
-    /// Waits, within a limit, until this datacenter has all writes of other datacenters that the token names
-    /// (session-waits-for-token).
+    /// Waits until this datacenter has all writes of other datacenters that the token names (session-waits-for-token).
+    /// The wait has a time limit.
     ///
     /// # Errors
     /// `RemoteError`: one of the datacenters is not a member (`NotFound`), or its writes did not arrive in time.
@@ -68,8 +68,9 @@ pub trait RemoteBytes: Send + Sync {
         Ok(())
     }
 
-    /// Waits, within a limit, until every datacenter of `holders`, and at least `needed` others in all, have all writes
-    /// of this datacenter up to `through`: entries and, where they store them, bytes (remote-ack-needs-bytes).
+    /// Waits until other datacenters have all writes of this datacenter up to `through`: the log entries, and the bytes
+    /// that they mirror. Every datacenter of `holders` must have them, and at least `needed` datacenters in total. The
+    /// wait has a time limit (remote-ack-needs-bytes).
     ///
     /// # Errors
     /// `Unreachable` with the names of the datacenters that do not have it, and the reasons.
@@ -87,8 +88,8 @@ pub trait RemoteBytes: Send + Sync {
         Vec::new()
     }
 
-    /// Waits, within a limit, until one other datacenter has all writes of this datacenter up to `through`. If `among`
-    /// is given, only those datacenters count.
+    /// Waits until one other datacenter has all writes of this datacenter up to `through`. If `among` is given, only
+    /// those datacenters count. The wait has a time limit.
     ///
     /// # Errors
     /// `Unreachable` with the names of the datacenters that do not have it, and the reasons.
@@ -104,11 +105,11 @@ pub trait RemoteBytes: Send + Sync {
     fn count_budget(&self, _bucket: BucketId, _event: BudgetEvent) {}
 }
 
-/// The other members in an agreement about a bucket: each takes one step of an attempt's write freeze
+/// The other members of the cluster, as seen by an attempt to delete a bucket or to move its home
 /// (freeze-bucket-everywhere).
 #[async_trait]
 pub trait RemoteBuckets: Send + Sync {
-    /// Returns one report for each other member, without exception.
+    /// Makes every other member take one step of the write freeze. On success there is one report from each of them.
     ///
     /// # Errors
     /// `RemoteError::Unreachable` naming the first unreachable member; others may have been frozen.

@@ -1,7 +1,8 @@
 //! Gives an object another key in its bucket, without moving its bytes (`meridian_index`, `moves`).
 //!
-//! That is possible in buckets without versions, for objects that were written in this datacenter (ADR 0226). All other
-//! objects are copied and deleted.
+//! That is possible in buckets without versions, for objects that were written in this datacenter (ADR 0226). The
+//! partition of the old key lends the object's chunks, the partition of the new key takes them, and then the loan ends.
+//! All other objects are copied and deleted.
 //!
 //! Invariants: the object is complete under at least one of its names at any time; a rename whose coordinator fails is
 //! ended by another node (`finish_left_renames`), according to the decision of the new name's partition; the response
@@ -59,7 +60,7 @@ pub struct RenameOutcome {
     pub etag: String,
     pub stamp: Stamp,
     pub is_copied: bool,
-    /// The old name was written during the copy. That write stays.
+    /// A client wrote to the old key during the copy, so the old key was not deleted.
     pub is_written: bool,
 }
 
@@ -268,8 +269,8 @@ impl Inner {
         }
     }
 
-    /// Ends a loan as the other partition has decided, or now decides. Returns the stamp of the object under its new
-    /// key if it was renamed.
+    /// Ends a loan according to the decision of the partition `target`, which decides now if it has not yet. Returns
+    /// the stamp of the object under its new key if it was renamed.
     async fn settle(&self, loan: &Loan, target: PartitionId) -> Result<Option<Stamp>, ObjectError> {
         let decide = Operation::DecideLoan { name: loan.name() };
         let taken = match self.propose(target, decide, Timestamp::ZERO).await.outcome? {
@@ -290,7 +291,8 @@ impl Inner {
         Ok(taken)
     }
 
-    /// `taken`: the stamp of the object under its new key.
+    /// Ends the loan in the partition of the old key. `taken` is the stamp of the object under its new key, if it has
+    /// one.
     async fn end(&self, loan: &Loan, taken: Option<Stamp>) -> Result<(), ObjectError> {
         let Loan { partition, bucket, ref key, version, lent } = *loan;
         let end = Operation::EndLoan { bucket, key: key.clone(), version, lent, is_taken: taken.is_some() };
@@ -303,7 +305,7 @@ impl Inner {
 
     /// Ends loans of the partitions that this node leads, if their coordinators have had enough time.
     async fn finish_old_loans(&self) {
-        // A partition that does not respond must not delay the loans to others.
+        // After one failure, skip that target partition, so that it does not delay the loans to other partitions.
         let mut silent = BTreeSet::new();
         for partition in self.meta.partitions().filter(|one| !one.is_catalog() && self.meta.serving(*one)) {
             let loans = self.meta.local_view(partition).map_err(meta_error);

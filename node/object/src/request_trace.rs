@@ -1,5 +1,5 @@
-//! Records the stamps that the response to a request reveals, and delays a request that carries such a token from
-//! another datacenter (session-waits-for-token).
+//! Builds the causal token of a response from the stamps that the response reveals. Also delays a request until this
+//! datacenter has the writes that the request's token names (session-waits-for-token).
 //!
 //! A gateway creates a `RequestTrace` for each request and carries out its operations with `Objects::traced`. Reads and
 //! proposals note in the trace the stamps that they encounter. A listing also reveals what is absent, so it notes
@@ -149,8 +149,9 @@ impl RequestTrace {
     /// Notes everything that a partition has applied: for responses that reveal what is absent.
     pub(crate) fn note_view(&self, partition: PartitionId, view: &dyn KvRead, own: DatacenterId) {
         self.record(|record| {
-            // Use the stamps of entries, not closed timestamps: those reveal nothing, and one that only this datacenter
-            // has received would delay the session for as long as its origin is down.
+            // Use the stamps of entries, not closed timestamps, which reveal nothing. Also, a closed timestamp may have
+            // reached only this datacenter. The session would then wait in other datacenters for as long as its origin
+            // is down.
             let Ok(state) = queries::state(view) else { return };
             let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
             for (origin, last) in state.cursors.iter().chain([(own, head)]) {
@@ -173,7 +174,8 @@ impl Objects {
     /// limit, with the datacenter that has it and the link that delays it.
     pub async fn await_seen(&self, text: &str) -> Result<(), ObjectError> {
         let refused = |reason| ObjectError::InvalidArgument { argument: AFTER_HEADER, reason };
-        let wanted = CausalToken::from_text(text).map_err(|error| refused(format!("is no session token: {error}")))?;
+        let wanted =
+            CausalToken::from_text(text).map_err(|error| refused(format!("is not a session token: {error}")))?;
         self.inner.remote.await_seen(&wanted).await.map_err(|error| match error {
             RemoteError::NotFound { reason } => refused(reason),
             RemoteError::Unreachable { datacenter, reason } => {

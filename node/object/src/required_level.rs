@@ -7,8 +7,8 @@ use meridian_types::FeatureLevel;
 use crate::ObjectError;
 use crate::objects::Inner;
 
-/// A node that has just started learns the feature levels of the other datacenters within a moment. A request waits at
-/// most this long for them.
+/// A node that has just started does not know the feature levels of the other datacenters yet. A request waits at most
+/// this long for the node to learn them.
 const LEVEL_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEVEL_PAUSE: Duration = Duration::from_millis(50);
 

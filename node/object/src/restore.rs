@@ -32,7 +32,8 @@ impl Objects {
         let info = &row.info;
         let data_key = inner.data_key(id, &key, &info.attributes, None)?;
         let encryption = match info.attributes.encryption.as_deref().map(|encryption| encryption.method.clone()) {
-            None | Some(EncryptionMethod::Customer) => RequestedEncryption::BucketDefault, // the latter has no data key
+            // SSE-C does not get here: `data_key` has failed without the customer's key.
+            None | Some(EncryptionMethod::Customer) => RequestedEncryption::BucketDefault,
             Some(EncryptionMethod::Managed { .. }) => RequestedEncryption::Managed,
             Some(EncryptionMethod::Kms { key_id, context, bucket_key, .. }) => {
                 RequestedEncryption::Kms { key_id: Some(key_id), context, bucket_key: Some(bucket_key) }

@@ -33,13 +33,13 @@ const VERSION: u8 = 1;
 /// The prefix of session access keys, which callers can't choose for other keys.
 const ACCESS_KEY_PREFIX: &str = "ASIA";
 const ACCESS_KEY_LENGTH: usize = 20;
-/// Access keys of sessions under a later version of the cluster key end with the version, in hex digits: the secret key
-/// has to be known before the token is read.
+/// If the version of the cluster key is above 0, a session's access key ends with that version in this many hex digits.
+/// The secret key depends on the version, and must be derived before the token is read.
 const KEY_VERSION_DIGITS: usize = 8;
-/// The longest that a session lasts. Afterwards nothing needs the tokens of a replaced cluster key.
+/// The longest duration of a session. So tokens under a replaced cluster key are no longer needed after this time.
 pub const SESSION_MS_MAX: u64 = 36 * 3600 * 1000;
-/// The tag under which a token names its source. Callers can't set tags whose names begin with `aws:`, and older nodes
-/// can read such a token too, so that no session fails during an upgrade.
+/// The tag in which a token stores its source key. Callers can't set tags whose names begin with `aws:`. It is a tag
+/// and not a new field, so that older nodes can read the token and no session fails during an upgrade.
 const SOURCE_TAG: &str = "aws:SourceAccessKey";
 /// Longest token that is decoded, in bytes.
 const TOKEN_LENGTH_MAX: usize = 8192;
@@ -99,7 +99,7 @@ pub struct SessionHolder {
     pub identity: Arc<Identity>,
     pub secret_key: SecretKey,
     pub policy: Option<Arc<str>>,
-    /// `None` in tokens of versions that did not store it; they are valid for 36 hours at most.
+    /// `None` in tokens from older releases, which did not store it. Such tokens expire within 36 hours.
     pub source: Option<SourceKey>,
 }
 
@@ -111,7 +111,7 @@ pub enum SessionError {
     Invalid,
     #[error("the token has expired")]
     Expired,
-    /// Its role or user was deleted, or the access key that it derives from.
+    /// The role, the user or the source access key of the session was deleted.
     #[error("the role, user or access key of the token does not exist any more")]
     Gone,
     #[error(transparent)]
@@ -123,10 +123,11 @@ pub(crate) fn is_session_key(access_key: &str) -> bool {
     key_version(access_key).is_some()
 }
 
-/// A session's key is refused only if the version of the cluster key that it names is known here.
+/// Checks that this node knows the version of the cluster key that a session's access key names. Without that version,
+/// a valid key would be refused as invalid.
 ///
 /// # Errors
-/// `Unavailable`: this node gets the version within seconds.
+/// `Unavailable`: the version is not known yet. This node gets it within seconds.
 pub(crate) fn check_key_version(keys: &ClusterKeys, access_key: &str) -> Result<(), ObjectError> {
     match key_version(access_key).map(|version| keys.get(version)) {
         Some(Err(error @ SealError::UnknownKey(_))) => Err(ObjectError::unavailable(error.to_string())),
@@ -147,7 +148,7 @@ fn key_version(access_key: &str) -> Option<u32> {
 }
 
 impl Objects {
-    /// Creates temporary credentials that end with `source`.
+    /// Creates temporary credentials that become invalid when the access key `source` does.
     pub fn create_session(&self, mut claims: SessionClaims, source: &SourceKey) -> Session {
         claims.tags.insert(SOURCE_TAG.to_owned(), source.to_text());
         let digits = unique_digits::<{ ACCESS_KEY_LENGTH - ACCESS_KEY_PREFIX.len() }>();

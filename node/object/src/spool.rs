@@ -21,9 +21,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::ObjectError;
 
-/// The most chunks on disk at once: as many as a port accepts connections.
+/// The most chunks on disk at once. It equals the connection limit of a port.
 const SPOOLED_CHUNKS_MAX: usize = 4096;
-/// More than the reserve that needles leave, so that a disk that fills up still accepts them.
+/// The spool stops at this much free space. Appends to volumes stop later, so a filling disk still accepts needles.
 const FREE_BYTES_MIN: u64 = PLACEMENT_FREE_BYTES_MIN;
 
 /// The directory in which chunks of slow uploads are gathered.
@@ -185,7 +185,7 @@ mod tests {
         for piece in &pieces {
             chunk.append(Bytes::from(piece.clone())).await.unwrap();
         }
-        assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0, "its file has no name");
+        assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0, "the spool file must be unlinked");
         let mut stored = vec![0; chunk.end as usize];
         assert_eq!(chunk.file.read_at(&mut stored, 0).unwrap(), stored.len());
         assert!(!stored.windows(16).any(|window| window == [3; 16]));

@@ -181,7 +181,8 @@ impl Objects {
         self.store_part(request, customer, true).await
     }
 
-    /// `is_sent`: its bytes come from the client, which has to send the checksum that the upload requires.
+    /// `is_sent` is true if the client sends the bytes, and false for a copy. A client has to send the checksum that
+    /// the upload requires.
     async fn store_part(
         &self,
         request: PutPartRequest,
@@ -430,7 +431,7 @@ impl Inner {
     }
 
     /// The encryption and the checksums of the object to be assembled, if the client's checksums and size are correct.
-    /// The ETags that `apply` compares identify the parts, and so their checksums: nothing can change in between.
+    /// `apply` compares the ETags of the parts, so a part can't be replaced unnoticed after this check.
     async fn completed(
         &self,
         bucket: &BucketRow,

@@ -97,7 +97,7 @@ impl Objects {
         Ok((self.existing_user(&new.name).await?, key))
     }
 
-    /// The id of the account with this id, or to which the user of this name belongs.
+    /// Resolves an account id or a user name to an account id.
     async fn account_of(&self, text: String) -> Result<String, ObjectError> {
         let users = self.list_users().await?;
         let id_of = |user: &UserRow| user.profile.account.clone().unwrap_or_else(|| user.profile.id.clone());

@@ -8,7 +8,7 @@
 //! partitions that hold a write freeze lift it themselves after they have queried that catalog (`left_write_freezes`).
 //!
 //! Invariants: the catalog's write freeze is raised once, before any other, and lifted before any other; a write freeze
-//! is lifted only when its attempt will never commit. One entry in each partition lifts it and records the home that
+//! is lifted only when its attempt can no longer commit. One entry in each partition lifts it and records the home that
 //! the catalog has at that time. While the catalog is unreachable, the write freeze stays.
 
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub async fn freeze_bucket(
 ) -> Result<WriteFreezeReport, ObjectError> {
     let objects = meta.partitions().filter(|partition| !partition.is_catalog());
     let steps = try_join_all(objects.map(|partition| take_step(meta, partition, bucket, attempt, step)));
-    within(WRITE_FREEZE_WAIT, "the partitions here take too long to write freeze the bucket", steps)
+    within(WRITE_FREEZE_WAIT, "the partitions here took too long to freeze the bucket", steps)
         .await?
         .map_err(meta_error)?;
     let empty = is_empty(meta, bucket).await?;
@@ -140,7 +140,7 @@ impl WriteFreezeCoordinator {
     /// Freezes the bucket in the local catalog: once, and before any other member is called.
     pub(crate) async fn hold(&self) -> Result<(), ObjectError> {
         let catalog = self.inner.meta.write_freeze(PartitionId::CATALOG, self.bucket, self.attempt, true);
-        within(WRITE_FREEZE_WAIT, "the catalog here takes too long to write freeze the bucket", catalog)
+        within(WRITE_FREEZE_WAIT, "the catalog here took too long to freeze the bucket", catalog)
             .await?
             .map_err(meta_error)
     }
@@ -210,7 +210,7 @@ impl WriteFreezeCoordinator {
         inner.meta.write_freeze(PartitionId::CATALOG, *bucket, *attempt, false).await.map_err(meta_error)?;
         let catalog = inner.read(PartitionId::CATALOG).await?;
         let outcome = queries::write_freeze_outcome(&catalog, *bucket, *attempt).map_err(index_error)?;
-        // It may reveal an unacknowledged commit.
+        // The outcome may reveal a commit whose response was lost, so add the catalog's state to the causal token.
         inner.trace.note_view(PartitionId::CATALOG, &catalog, inner.config.datacenter);
         drop(catalog);
         if let WriteFreezeOutcome::Over { home } = outcome {
@@ -268,7 +268,6 @@ async fn step_elsewhere(
     step: WriteFreezeStep,
 ) -> Result<Vec<WriteFreezeReport>, ObjectError> {
     let others = inner.buckets.write_freeze(bucket, attempt, step);
-    let others =
-        within(WRITE_FREEZE_WAIT, "the other datacenters take too long to write freeze the bucket", others).await?;
+    let others = within(WRITE_FREEZE_WAIT, "the other datacenters took too long to freeze the bucket", others).await?;
     others.map_err(|error| ObjectError::unavailable(error.to_string()))
 }

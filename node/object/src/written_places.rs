@@ -1,9 +1,10 @@
-//! The partitions that a request forwarded by another datacenter has written or read here, each with a stamp. The
-//! datacenter of the client waits until it has applied these entries before it responds, so that the client reads its
-//! own writes there (read-your-write-anywhere).
+//! The partitions that a forwarded request has written or read in this datacenter, each with the stamp of a log entry.
+//! The datacenter that forwarded the request applies these entries before it responds, so that the client reads its own
+//! writes there (read-your-write-anywhere).
 //!
-//! A token (session-waits-for-token) names one stamp for the whole datacenter. Waiting for it would wait until every
-//! other partition is closed that far, which takes up to seconds; an entry of one partition arrives in a round trip.
+//! A causal token (session-waits-for-token) is too coarse for this, because it names one stamp for the whole
+//! datacenter. Every partition would have to be closed up to that stamp, which can take seconds. An entry of one
+//! partition arrives in a round trip.
 //!
 //! Invariants: a stamp is that of an entry of this datacenter's own log in that partition; a text has at most
 //! `TEXT_LENGTH_MAX` bytes, because above `PLACES_MAX` partitions it says only that there are many.

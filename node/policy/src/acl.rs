@@ -21,9 +21,9 @@ const VERSION: u32 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AclError {
-    #[error("an ACL at rest does not parse: {0}")]
+    #[error("a stored ACL does not parse: {0}")]
     Form(String),
-    #[error("an ACL at rest has version {0}, newest known {VERSION}")]
+    #[error("a stored ACL has version {0}, newest known {VERSION}")]
     Version(u32),
     #[error("an ACL has at most {GRANTS_MAX} grants")]
     TooMany,

@@ -3,8 +3,8 @@
 //! - A caller in the account of the bucket's owner needs one allow: from its own policies (an account has all
 //!   permissions), or from a bucket policy that names the caller itself. If the bucket policy names only the account,
 //!   the account's own policies decide.
-//! - A session may also do what its own policy allows, or what the bucket policy grants to the session itself and not
-//!   to its role.
+//! - A session is also limited by its session policy, unless the bucket policy grants the action to the session itself
+//!   and not only to its role.
 //! - A caller of another account, or an anonymous one, needs an allow from the bucket: its policy, or an ACL.
 //! - ACLs decide about the permissions that they can grant: reading and writing. Everything else is reserved for the
 //!   bucket's owner. An ACL can grant rights to others and takes none from the owner of its bucket or object, even if
@@ -109,8 +109,9 @@ pub fn decide_key(user: &UserCaller, action: &str, key: &str, is_managed: bool, 
     }
 }
 
-/// Whether the policies of a caller and its session permit what the resource's side allows. `policy` is the resource's
-/// policy if the resource belongs to the caller's own account: a grant to the caller itself needs no other allow.
+/// Whether the caller's own policies and its session policy permit an action that the resource allows. `policy` is the
+/// resource's policy if the resource belongs to the caller's own account. A grant in it to the caller itself needs no
+/// other allow.
 fn may_by_itself(
     user: &UserCaller,
     policy: Option<&Policy>,

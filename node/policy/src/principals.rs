@@ -91,8 +91,8 @@ impl Principals {
         }
     }
 
-    /// Whether a deny with `NotPrincipal` exempts this caller. Naming an account exempts none of its users: policies
-    /// name it in addition to the exempted user (IAM).
+    /// Whether a deny with `NotPrincipal` exempts this caller. Naming an account exempts none of its users, because IAM
+    /// policies that exempt one user name both the user and its account.
     pub fn spare(&self, visitor: Visitor<'_>) -> bool {
         match visitor.caller {
             Caller::User(user) if !user.is_account() => {
@@ -152,7 +152,7 @@ fn named(principal: &str, user: &UserCaller, owner: &str) -> Option<Closeness> {
     }
 }
 
-/// Naming an account also names the account's own keys.
+/// How specifically an account principal names this user. A caller that is the account itself is named directly.
 fn of_account(user: &UserCaller) -> Closeness {
     if user.is_account() { Closeness::Session } else { Closeness::Account }
 }
@@ -320,7 +320,7 @@ mod tests {
             assert!(found.contains(&format!(r#""Sid":"{written}""#)), "nothing else changes: {found}");
             let found = with_names(&found, &known());
             assert!(found.contains(&format!(r#""AWS":"{shown}""#)), "{written}: {found}");
-            assert!(with_names(&document(stored), &[]).contains(stored), "the bare id of one who is gone");
+            assert!(with_names(&document(stored), &[]).contains(stored), "a deleted user must keep its id");
         }
     }
 

@@ -41,11 +41,11 @@ impl PeerChannels for Addresses {
 
 /// CPU time of this process in clock ticks of 10 ms, and how often its threads were woken.
 fn used() -> (u64, u64) {
-    let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux has it");
+    let stat = std::fs::read_to_string("/proc/self/stat").expect("read /proc/self/stat");
     let fields: Vec<_> = stat[stat.rfind(')').expect("a name") + 2..].split(' ').collect();
     let ticks = fields[11].parse::<u64>().expect("a count") + fields[12].parse::<u64>().expect("a count");
     let mut wakes = 0;
-    for task in std::fs::read_dir("/proc/self/task").expect("Linux has it").flatten() {
+    for task in std::fs::read_dir("/proc/self/task").expect("list /proc/self/task").flatten() {
         let status = std::fs::read_to_string(task.path().join("status")).unwrap_or_default();
         let voluntary = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
         wakes += voluntary.and_then(|count| count.trim().parse::<u64>().ok()).unwrap_or(0);

@@ -40,9 +40,9 @@ pub(crate) struct Checkpoint {
 pub(crate) struct Copies {
     outgoing: Mutex<Option<Outgoing>>,
     incoming: Mutex<Option<Incoming>>,
-    /// The last entry that no member needs, and when the leader reported it.
+    /// The leader's request to keep the log: the last entry that no member needs, and when the request arrived.
     hold: Mutex<Option<(u64, Instant)>>,
-    /// A copy has begun, or the leader has requested the log.
+    /// Notified when a copy begins, or when the leader asks this voter to keep its log.
     pub changed: Notify,
 }
 
@@ -163,7 +163,7 @@ impl Copies {
         outgoing.is_some() || incoming.is_some() || hold.is_some()
     }
 
-    /// Drops everything: the log was needed elsewhere, or the store is about to close.
+    /// Drops all copies and the log hold. Called when the retained log has grown too large, and when the group stops.
     pub fn clear(&self) {
         (*self.outgoing.lock(), *self.incoming.lock(), *self.hold.lock()) = (None, None, None);
     }

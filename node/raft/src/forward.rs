@@ -1,7 +1,7 @@
 //! Requests that one node forwards to the leader of a group: the codec of their bodies, and their handler there.
 //!
-//! Only the owner of a request understands it: a proposal must be stamped by the group's leader, so this crate can't
-//! propose it in the owner's place.
+//! The bodies are opaque here. They belong to the group's owner, which is the crate that uses the group. The owner on
+//! the leader must stamp a proposal, so this crate can't propose it directly.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use crate::network::{decode_body, encode_body};
 /// Handles the requests of other nodes for one group of this node.
 #[async_trait]
 pub trait ForwardHandler: Send + Sync + 'static {
-    /// The reply contains refusals as the owner encodes them.
+    /// Returns the encoded reply. If the owner refuses the request, the refusal is encoded in the reply too.
     ///
     /// # Errors
     /// Why a body can't be decoded.

@@ -61,7 +61,7 @@ impl Group {
         let (reply, receiver) = Reply::channel();
         let send = self.inner.raft.client_write_ff(Command(command), Some(reply));
         // The queue accepts the proposal at once or is full, so the future never waits. Without `unconstrained`, a task
-        // that has used up its budget would see a full queue.
+        // that has used up its tokio scheduling budget would get `Pending`, which would look like a full queue.
         let state = match tokio::task::coop::unconstrained(send).now_or_never() {
             Some(Ok(())) => State::Waiting(receiver),
             Some(Err(_)) => State::Refused(ProposeError::Stopped),
@@ -92,8 +92,8 @@ impl Group {
         confirm(&self.inner.raft).await
     }
 
-    /// Why nothing is made durable on this node any more (failed-sync-is-final), if so: the node then accepts no
-    /// proposal, and its state must not be read.
+    /// The reason if this node's disk has failed (failed-sync-is-final). The node then accepts no proposal, and its
+    /// state must not be read.
     pub fn disk_failure(&self) -> Option<String> {
         self.inner.store.check().err().map(|error| error.to_string())
     }
@@ -121,7 +121,7 @@ impl Group {
         member_changes::progress(*id, raft, members, copies, store)
     }
 
-    /// Whether no other node has any data of the group, as long as this one leads it.
+    /// Whether no other node has any data of the group. The result is valid only while this node leads the group.
     pub(crate) fn is_alone(&self) -> bool {
         self.inner.members.is_alone()
     }
@@ -147,7 +147,8 @@ pub(crate) async fn linearizable(raft: &Raft) -> Result<(), ReadError> {
     raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map(drop).map_err(read_error)
 }
 
-/// The index that a read which arrives now must have applied.
+/// Confirms leadership with a quorum, and returns the index that must be applied before a read that arrives now is
+/// served.
 pub(crate) async fn confirm(raft: &Raft) -> Result<u64, ReadError> {
     let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(read_error)?;
     Ok(linearizer.read_log_id().log_id().index)

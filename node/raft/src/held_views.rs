@@ -28,7 +28,7 @@ struct Held {
 }
 
 impl HeldViews {
-    /// Pins `view` for `reader`; the name is valid on this node until it restarts.
+    /// Pins `view` for `reader`, and returns its id. The id is valid on this node until it restarts.
     pub(crate) fn hold(&self, reader: NodeId, view: GroupView) -> u64 {
         let mut held = self.held.lock();
         let now = Instant::now();
@@ -38,7 +38,7 @@ impl HeldViews {
             oldest.and_then(|id| held.views.remove(&id));
         }
         if held.last == 0 {
-            // A name from before a restart must not open another state.
+            // Start at a random id, so that an id from before a restart does not open another state.
             held.last = now_unique();
         }
         held.last += 1;
@@ -70,7 +70,7 @@ impl HeldViews {
     }
 }
 
-/// A random name, so that names practically never repeat.
+/// A random id, so that ids practically never repeat.
 pub(crate) fn now_unique() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(0u8) >> 1

@@ -40,13 +40,13 @@ use crate::state::{Progress, StateMachine};
 use crate::trim::{self, LogSize, TrimLimits};
 use crate::types::Raft;
 
-/// Proposals of one group that may wait for it.
+/// The most proposals that may be queued for one group.
 const PROPOSALS_QUEUED_MAX: u64 = 8192;
 /// Entries in one message to a follower; its bytes are limited by the log's reader.
 const ENTRIES_IN_MESSAGE_MAX: u64 = 512;
 /// How long a stopping group may take to release the store.
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Waits before a peer that can't be reached is tried again.
+/// The delays between attempts to contact an unreachable peer.
 const BACKOFF: &str = "100ms 200ms 400ms ...2s";
 
 /// Channels to the other nodes of the datacenter.
@@ -63,7 +63,7 @@ pub struct HostConfig {
     /// The nodes that may call, identified by certificate. With `None` every caller is accepted, as in tests within one
     /// process.
     pub members: Option<Members>,
-    /// Whether this node founds its datacenter with others: only then `start_group` bootstraps.
+    /// Whether this node is one of the first nodes of a new datacenter. Only then does `start_group` bootstrap a group.
     pub founds_groups: bool,
     /// How often a leader sends heartbeats to its followers, ms. Also the deadline of a message.
     pub heartbeat_ms: u64,
@@ -209,7 +209,7 @@ impl RaftHost {
         self.config.local.node
     }
 
-    /// Whether this node founds its datacenter with others.
+    /// Whether this node is one of the first nodes of a new datacenter, and so may bootstrap groups.
     pub fn founds_groups(&self) -> bool {
         self.config.founds_groups && !self.is_founded.load(Ordering::Relaxed)
     }
@@ -391,8 +391,8 @@ impl RaftHost {
         Duration::from_millis(self.config.heartbeat_ms)
     }
 
-    /// Transfers the leadership of every group that this node leads to another voter that keeps up, preferably to the
-    /// group's home. Returns once every group has another leader or has no other voter, at the latest after
+    /// Transfers the leadership of every group that this node leads to another voter that keeps up, if possible to the
+    /// group's preferred leader. Returns once every group has another leader or has no other voter, at the latest after
     /// `HAND_OVER_MAX`. Call it before a node stops, while it still serves. Groups with a single member keep their
     /// leader.
     pub async fn hand_over(&self) {
@@ -409,9 +409,9 @@ impl RaftHost {
         let transferred = led.into_iter().map(|(group, raft, home, leadership)| async move {
             let transferred = preferred_leader::hand_over(&raft, home, heartbeat, leadership);
             match tokio::time::timeout(HAND_OVER_MAX, transferred).await {
-                Ok(Some(to)) => tracing::info!(%group, %to, "gave a lead away"),
+                Ok(Some(to)) => tracing::info!(%group, %to, "transferred leadership"),
                 Ok(None) => tracing::debug!(%group, "no other member can become its leader"),
-                Err(_) => tracing::warn!(%group, "its lead was not taken over in time"),
+                Err(_) => tracing::warn!(%group, "the leadership transfer timed out"),
             }
         });
         futures::future::join_all(transferred).await;

@@ -1,16 +1,16 @@
-//! A group's raft log, vote and marks in the store's log column.
+//! A group's raft log, its vote, and its committed and purged positions, in the store's log column.
 //!
 //! Invariants:
 //! - An append returns when its entries can be read and calls back when they are durable; all groups of the node
 //!   share one sync (`Store::sync`).
 //! - The vote is durable when `save_vote` returns.
-//! - The log has no hole: entries leave it in one batch with the purged mark, or from its end.
+//! - The log has no hole: entries are removed from its start in one batch with the purged position, or from its end.
 //! - Entries that are read back immediately to be applied come from memory (`recent`). The log's only writer updates
 //!   this cache right after each write.
 //! - The committed position is written with the next append: it need not be exact, because a start continues from the
 //!   applied position, and a separate write would delay every proposal.
-//! - Rows are removed one by one, so that no range tombstone lies before the log; only a jump (a follower that got a
-//!   snapshot) uses a range delete.
+//! - Rows are removed one by one, so that no range tombstone lies before the log. Only a large removal, as in a
+//!   follower that got a snapshot, uses a range delete.
 
 use std::convert::Infallible;
 use std::fmt::Debug;
@@ -46,7 +46,7 @@ pub(crate) struct LogStore {
     group: GroupId,
     size: Arc<LogSize>,
     recent: Arc<Mutex<RecentEntries>>,
-    /// Committed since the last append.
+    /// The committed position, if it has changed since the last append.
     committed: Option<LogId>,
     _hold: mpsc::Sender<Infallible>,
 }

@@ -6,8 +6,8 @@
 //! that moment, so that the next leader continues after a crash, also in the middle of a joint change. Proposals
 //! continue meanwhile.
 //!
-//! Invariants: a node gets a vote only when it has all but the last few entries; a replica that was restarted changes
-//! nothing before it is given the members again, because those that it was started with may be old.
+//! Invariants: a node gets a vote only when it has all but the last few entries; a restarted replica begins no change
+//! until it is given the target members again, because the members that it was started with may be outdated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,7 +60,8 @@ pub(crate) struct MemberPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub members: GroupMembers,
-    /// Set since the replica was started, or by the founders of the group.
+    /// Whether `members` can be trusted: they were set after the replica started, or this node founded the group with
+    /// them.
     pub is_current: bool,
 }
 
@@ -75,7 +76,7 @@ impl MemberPlan {
         self.wanted.send_if_modified(|known| std::mem::replace(known, wanted.clone()) != wanted);
     }
 
-    /// The members that the replica was started with are the right ones.
+    /// Marks the members that the replica was started with as current.
     pub(crate) fn confirm(&self) {
         self.wanted.send_modify(|known| known.is_current = true);
     }
@@ -179,7 +180,7 @@ pub(crate) async fn run(
             Some(Step::EndJointChange) => Some(Step::EndJointChange),
             step => step.filter(|_| is_current),
         };
-        // Stored before another node receives any data of the group.
+        // Set before the step, so that it is false by the time another node receives any data of the group.
         plan.is_alone.store(step.is_none() && present.nodes == BTreeSet::from([own]), Ordering::Release);
         let Some(step) = step else {
             let deposed = async { leadership.wait_for(|leadership| !leadership.serving).await.is_ok() };
@@ -222,7 +223,7 @@ async fn perform(
         Step::GiveLeadAway => {
             let transferred = hand_over(raft, preferred_leader, heartbeat, leadership.clone());
             let transferred = tokio::time::timeout(HAND_OVER_MAX, transferred).await;
-            return transferred.ok().flatten().map(drop).ok_or_else(|| "no voter takes the lead".to_owned());
+            return transferred.ok().flatten().map(drop).ok_or_else(|| "no voter accepts leadership".to_owned());
         }
     };
     // Nodes that lose their vote stay learners until they are removed, so that they learn of the change.

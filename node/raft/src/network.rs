@@ -94,8 +94,8 @@ impl Network {
         self.to(node).takes_lead(deadline).await
     }
 
-    /// Requests that `node` keeps the entries after `index` for the next leader. A node that does not respond gets the
-    /// request again.
+    /// Requests that `node` keep the entries after `index`, in case it becomes the next leader. A failure is only
+    /// logged; the caller repeats the request.
     pub async fn hold_log(&self, node: NodeId, index: u64, deadline: Duration) {
         let sent = self.to(node).exchange::<u64, ()>(MessageKind::HoldLog, &index, deadline).await;
         if sent.is_err() {

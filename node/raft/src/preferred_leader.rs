@@ -1,9 +1,9 @@
-//! Chooses the leader of a group. The first voter is preferred, so that leaders are spread over the nodes again after a
-//! restart. When this node stops or loses its vote, another voter takes over, so that writes need not wait for an
-//! election.
+//! Chooses the leader of a group. The first voter, called `home` here, is preferred, so that leaders are spread over
+//! the nodes again after a restart. When this node stops or loses its vote, another voter takes over, so that writes
+//! need not wait for an election timeout.
 //!
-//! openraft transfers leadership: it accepts no further proposal, informs the voters, and the chosen one starts an
-//! election at once. If that voter fails in between, an ordinary election follows. Membership changes are in
+//! openraft performs the transfer: the leader stops accepting proposals and informs the voters, and the chosen voter
+//! starts an election at once. If that voter fails in between, an ordinary election follows. Membership changes are in
 //! `member_changes`.
 //!
 //! Invariant: leadership is given only to a voter that has all but a few entries of the log and replied recently.
@@ -25,9 +25,9 @@ use crate::types::{Raft, TypeConfig};
 /// The first voter must have kept up for this many checks, one every heartbeat, before it becomes the leader: a node
 /// that just came back is busy.
 const LOOKS: u32 = 20;
-/// If the home could not become the leader, or soon lost leadership again, twice as many checks precede the next
-/// attempt, up to this many: each failed attempt costs the group an election. Once the home has led for that long, the
-/// number is reset.
+/// The limit of the backoff. Each failed transfer costs the group an election. So if the home did not become the
+/// leader, or soon lost leadership again, the number of checks before the next attempt doubles, up to this limit. It is
+/// reset once the home has led for this many heartbeats.
 const LOOKS_MAX: u32 = 1000;
 /// How many entries the successor may lag; openraft sends them before it transfers the lead.
 pub(crate) const BEHIND_MAX: u64 = 256;
@@ -83,7 +83,7 @@ pub(crate) async fn restore_preferred_leader(
         {
             continue;
         }
-        tracing::info!(%group, %home, "giving the lead back");
+        tracing::info!(%group, %home, "returning leadership to the preferred leader");
         given = Some(Instant::now());
         if raft.trigger().transfer_leader(u64::from(home.0)).await.is_err() {
             return; // the group has stopped
@@ -108,7 +108,8 @@ pub(crate) async fn hand_over(
     loop {
         let (own, leads) = {
             let metrics = metrics.borrow_watched();
-            // A leader sends no heartbeats during a transfer, so the last check before the transfer is used.
+            // A leader sends no heartbeats during a transfer, so all voters would soon look unresponsive. Keep the
+            // candidates from before the first attempt.
             if requested.is_empty() {
                 heirs = Heirs::of(&metrics, heartbeat);
             }
@@ -122,7 +123,8 @@ pub(crate) async fn hand_over(
             if !requested.is_empty() || heirs.behind.is_empty() {
                 return None;
             }
-            let _ = tokio::time::timeout(heartbeat, metrics.changed()).await; // freshness ends without a change
+            // Wake up after a heartbeat too: a reply becomes stale without any change of the metrics.
+            let _ = tokio::time::timeout(heartbeat, metrics.changed()).await;
             continue;
         };
         requested.push(to);

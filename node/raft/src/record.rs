@@ -4,7 +4,7 @@
 //! a                 applied: last log id and membership, written with the machine's rows
 //! c                 committed: how far the log was known to be committed
 //! e index u64 BE    a log entry
-//! l                 left: up to where the group was committed when this node had left it
+//! l                 left: the group's commit index when this node left the group
 //! p                 purged: the last entry that is no longer in the log
 //! v                 the vote
 //! ```
@@ -188,7 +188,7 @@ fn decode_state(bytes: &[u8]) -> Result<StateRecord, RecordError> {
 }
 
 fn wrong_state() -> RecordError {
-    RecordError::Body { kind: RecordKind::RaftState, reason: "another mark stands in this row".to_owned() }
+    RecordError::Body { kind: RecordKind::RaftState, reason: "the row holds the wrong kind of record".to_owned() }
 }
 
 pub(crate) fn encode_applied(applied: &Applied) -> Vec<u8> {

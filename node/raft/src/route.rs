@@ -36,7 +36,8 @@ const READ_INDEX_DEADLINE: Duration = Duration::from_millis(1500);
 /// The pause before the next search for a leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(40);
 
-/// A read that the replica here has not served in this time is also sent to the leader, and again in this interval.
+/// If the local replica has not served a read within this time, the read is also sent to the leader. This is repeated
+/// at the same interval.
 const FOLLOWER_WAIT: Duration = Duration::from_millis(500);
 
 /// Reaches one group. Cheap to clone.
@@ -62,7 +63,7 @@ struct Inner {
 struct Search {
     /// The node that responded as the leader last, or is tried next.
     next: NodeId,
-    /// The voters, and those before the last change of the members: one of them may still lead.
+    /// The voters before and after the last change of members. A former voter may still be the leader.
     voters: BTreeSet<NodeId>,
 }
 
@@ -73,7 +74,7 @@ struct Confirmed {
     index: u64,
 }
 
-/// An owner's reply, and what that node had applied.
+/// The reply to a forwarded request, and the last log index that the replying node had applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forwarded {
     pub body: Bytes,
@@ -103,7 +104,8 @@ impl Route {
         self.inner.here.as_ref()
     }
 
-    /// The replica on this node, unless its disk is full: then it can't follow the leader, and the leader is read.
+    /// The replica on this node, unless its disk is full. Such a replica can't follow the leader, so reads go to the
+    /// leader.
     fn follower(&self) -> Option<&Group> {
         self.here().filter(|group| group.room() > Room::Nothing || self.is_serving())
     }
@@ -140,8 +142,8 @@ impl Route {
         };
     }
 
-    /// Sends `body` to the owner of the group at its leader. Ends early when this node learns of another leader: the
-    /// reply is then not worth waiting for.
+    /// Sends `body` to the group's `ForwardHandler` on the leader. Stops waiting for the reply when this node learns of
+    /// another leader.
     ///
     /// # Errors
     /// `NoLeader` promises that nothing was sent.
@@ -222,8 +224,8 @@ impl Route {
         }
     }
 
-    /// `read`, at the leader if the replica here does not follow it. A replica that was removed from its group gets no
-    /// more entries, and its node learns that only later.
+    /// Like `read`, but falls back to the leader if the local replica does not serve the read in time. This is needed
+    /// because a replica that was removed from its group gets no more entries, and its node learns that only later.
     ///
     /// # Errors
     /// As `read`.
@@ -251,11 +253,11 @@ impl Route {
         }
     }
 
-    /// `read` without a request to another node. Returns the applied state of a group whose only member is this node,
-    /// while this node leads it. No other node can become the leader, so no lease is needed, and a proposal is
-    /// acknowledged only when its effect is visible here. No other node applies the log either, so no reader elsewhere
-    /// can have seen an entry that is committed and not yet applied here. A reader at a learner could have, so a group
-    /// with a learner uses a read index.
+    /// Like `read`, but without any request to another node. This works only while this node leads a group and is its
+    /// only member; otherwise the result is `None`. The applied state is then linearizable. No other node can become
+    /// the leader, so no lease is needed, and a proposal is acknowledged only when its effect is visible here. No other
+    /// node applies the log either, so no reader elsewhere can have seen an entry that is committed and not yet applied
+    /// here. A reader at a learner could have, so a group with a learner uses a read index.
     pub fn read_at_once(&self) -> Option<ReadView> {
         let group = self.inner.here.as_ref()?;
         let is_alone = || group.is_alone() && self.is_serving();

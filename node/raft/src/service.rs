@@ -50,8 +50,8 @@ impl RaftService {
         self.host.raft(GroupId(group)).ok_or_else(|| Status::not_found(format!("group {group} does not run here")))
     }
 
-    /// A replica that has left the group and follows it again must not elect a node that relies on entries that were
-    /// deleted here.
+    /// A replica that has left the group and rejoined must catch up before it votes. It has deleted entries that it had
+    /// acknowledged, so it could otherwise elect a leader that is missing them.
     #[allow(clippy::result_large_err)] // tonic's own error type
     fn check_votes(&self, group: u32) -> Result<(), Status> {
         let votes = self.host.may_vote(GroupId(group));
@@ -61,7 +61,7 @@ impl RaftService {
     #[allow(clippy::result_large_err)] // tonic's own error type
     fn check_takes_leads(&self) -> Result<(), Status> {
         let takes = self.host.takes_leads();
-        takes.then_some(()).ok_or_else(|| Status::failed_precondition("this node can't stamp writes and takes no lead"))
+        takes.then_some(()).ok_or_else(|| Status::failed_precondition("this node can't stamp writes, so it can't lead"))
     }
 }
 
@@ -191,7 +191,8 @@ impl RaftRpc for RaftService {
         let (reader, id) = (peer.node, request.view);
         let mut reply = ReadViewReply::default();
         if let Some(read) = request.read {
-            let view = self.host.views.get(reader, id).ok_or_else(|| Status::not_found("the state was let go of"))?;
+            let view =
+                self.host.views.get(reader, id).ok_or_else(|| Status::not_found("the view has been released"))?;
             // Scans cost milliseconds, and more when they wait for the disk.
             let rows = tokio::task::spawn_blocking(move || read_rows(&view, read)).await;
             reply = rows.map_err(stopped)?.map_err(stopped)?;

@@ -1,15 +1,16 @@
 //! Sends a group's state to a member that lags too far behind the log.
 //!
-//! The sender reads a view, so the group continues meanwhile. The state is sent in parts of up to 4 MiB, each with its
-//! own deadline and checksum; the next one begins after the last key that the member has (`copies`). The receiver
-//! writes the rows beside its own state (`Installation`) and switches to them when the last part has arrived.
+//! The sender reads from a point-in-time view of the store, so the group keeps running. The state is sent in parts of
+//! up to 4 MiB, each with its own deadline and checksum; each part begins after the last key that the member has
+//! received (`copies`). The receiver writes the rows beside its own state (`Installation`) and switches to them when
+//! the last part has arrived.
 //!
 //! ```text
 //! meta    record GroupSnapshot v1: vote, last applied log id, membership
 //! rows    one after another: key length u32 LE | value length u32 LE | key | value
 //! ```
 //!
-//! Invariants: a part holds whole rows, and all rows of the state between its first and its last.
+//! Invariants: a part holds only whole rows, and omits no row between its first key and its last key.
 
 use std::io;
 
@@ -32,7 +33,7 @@ pub(crate) enum SnapshotData {
     Received(Installation),
 }
 
-/// The metadata of the whole copy, which each part carries.
+/// The metadata of the snapshot. Every part carries it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     vote: VoteRecord,
@@ -64,7 +65,7 @@ impl SnapshotHead {
 pub(crate) enum SnapshotError {
     #[error("a part of a copy ends within a row")]
     CutShort,
-    #[error("a part of a copy has another checksum than it should")]
+    #[error("checksum mismatch in a part of a copy")]
     Checksum,
     #[error(transparent)]
     Store(#[from] StoreError),

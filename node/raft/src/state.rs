@@ -5,8 +5,8 @@
 //!   changes lost in a crash are applied again from it.
 //! - A reply is sent after its batch is visible.
 //! - A machine's error stops the group before anything of that batch is written.
-//! - A snapshot is a view of the store as of now, made when it is requested. One is kept only while a member is being
-//!   sent a copy of it (`copies`), because it keeps every overwritten row of all groups on disk.
+//! - A snapshot is a view of the store as of now, made when it is requested. It is kept only while it is being sent to
+//!   a member (`copies`), because an open view keeps the overwritten rows of all groups on disk.
 
 use std::convert::Infallible;
 use std::io;
@@ -90,7 +90,8 @@ impl StateMachine {
                 EntryPayload::Blank => AppliedResponse::default(),
                 EntryPayload::Normal(command) => {
                     AppliedResponse(self.machine.apply(&mut overlay, &command.0).map_err(|error| {
-                        tracing::error!(group = %self.group, index = entry.log_id.index, %error, "the group stops");
+                        tracing::error!(group = %self.group, index = entry.log_id.index, %error,
+                            "applying an entry failed; the group stops");
                         io_error(error)
                     })?)
                 }

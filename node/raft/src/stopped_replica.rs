@@ -1,10 +1,10 @@
 //! Inspects the replica of a group on a stopped node, and restarts the group from that replica alone.
 //!
-//! Only for a group that has lost its majority permanently (`explicit-restart`). Everything in the log then counts,
-//! whether the lost members had confirmed it or not: an entry may have been acknowledged with this member's vote.
+//! Only for a group that has lost its majority permanently (`explicit-restart`). Every entry in the log is then treated
+//! as committed, because any of them may have reached a majority and been acknowledged to a client.
 //!
-//! Invariants: nothing is written before `restart`, which writes to one batch of the caller. Afterwards this node is
-//! the only member of the group, and the log is empty. Future members receive the state as a copy.
+//! Invariants: nothing is written before `restart`, which adds all its writes to the caller's batch. Afterwards this
+//! node is the only member of the group, and the log is empty. Future members receive the state as a snapshot.
 
 use std::collections::BTreeSet;
 
@@ -24,12 +24,12 @@ use crate::types::{Entry, LogId, Membership, StoredMembership, Vote, log_id};
 /// A key greater than all rows of a group in the log column.
 const LOG_ROWS_END: &[u8] = &[u8::MAX];
 
-/// See the module.
+/// The replica of one group, read from the store of a stopped node.
 pub struct StoppedReplica {
     group: GroupId,
     applied: Option<LogId>,
     vote: Option<Vote>,
-    /// The entries that its state does not have yet.
+    /// The log entries that are not applied yet.
     log: Vec<Entry>,
 }
 
@@ -64,7 +64,7 @@ impl StoppedReplica {
         let first = applied.map_or(0, |last| last.index + 1);
         let is_dense = (first..).zip(&log).all(|(index, entry)| entry.log_id.index == index);
         if !is_dense {
-            return Err(damaged(format!("the log does not go on at entry {first}")));
+            return Err(damaged(format!("the log has a gap at or after entry {first}")));
         }
         let has_state = applied.is_some() || !log.is_empty();
         Ok(has_state.then_some(Self { group, applied, vote, log }))
@@ -84,8 +84,8 @@ impl StoppedReplica {
         Ok(())
     }
 
-    /// Makes `node` the only member of the group, with `writes` in its state: those of `apply_log`, and any other
-    /// changes of the restart.
+    /// Makes `node` the only member of the group, and adds `writes` to the group's state. `writes` holds the result of
+    /// `apply_log` and any other changes that the restart needs.
     pub fn restart(&self, node: NodeId, writes: &WriteSet, batch: &mut Batch<'_>) {
         let last = self.log.last().map(|entry| entry.log_id).or(self.applied);
         let voted = self.vote.as_ref().map_or(0, |vote| vote.leader_id.term);

@@ -1,4 +1,5 @@
-//! openraft's own suite of storage tests on our log and state machine, and what it does not test: durability.
+//! Runs openraft's storage test suite on our log and state machine. Further tests cover durability, which the suite
+//! does not.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -90,7 +91,7 @@ async fn log_vote_and_marks_are_there_after_a_reopen() {
     log.purge(log_id(1, 4)).await.unwrap();
     log.truncate_after(Some(log_id(1, 15))).await.unwrap();
     log.save_committed(Some(log_id(1, 9))).await.unwrap();
-    append(&mut log, [entry(3, 16)]).await; // which carries the mark
+    append(&mut log, [entry(3, 16)]).await; // this append also stores the committed log id
     log.save_vote(&Vote::new_committed(3, 7)).await.unwrap();
     drop((log, directory.path()));
 

@@ -1,11 +1,12 @@
 //! Keeps the raft log small.
 //!
 //! openraft's own policy is off, because it trims entries that a member still needs. A log is trimmed once enough
-//! entries or bytes have been appended since the last time: entries reach 3 MiB, so that a count alone would let it
-//! grow to gigabytes. openraft trims only what a snapshot covers. Our snapshot is only a handle and costs nothing.
+//! entries or bytes have been appended since the last trim. An entry can be 3 MiB, so a limit on the number of entries
+//! alone would let the log grow to gigabytes. openraft trims only what a snapshot covers. Our snapshot is only a handle
+//! and costs nothing.
 //!
 //! Invariants: if a member responds or is being sent a copy, the entries that it needs are kept until they reach
-//! `HELD_BYTES_MAX`. The leader has the other voters keep them too. An idle group does not wake.
+//! `HELD_BYTES_MAX`. The leader asks the other voters to keep them too. The task does not wake while the group is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +24,8 @@ use crate::types::Raft;
 
 /// Entries that are kept for slightly lagging followers when the log is trimmed by bytes.
 const ENTRIES_KEPT: u64 = 64;
-/// How often a held log is checked, and the request to hold it sent to the other voters.
+/// While entries are held for a member, the trim is retried this often, and the other voters are asked again to hold
+/// them.
 const HELD_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum bytes of log that are held for a member. A member that needs more is sent another copy.
 const HELD_BYTES_MAX: u64 = 4 << 30;
@@ -33,7 +35,7 @@ const HELD_BYTES_MAX: u64 = 4 << 30;
 pub(crate) struct TrimLimits {
     pub bytes: u64,
     pub entries: u64,
-    /// Entries that stay.
+    /// The number of entries that a trim keeps.
     pub entries_kept: u64,
 }
 
@@ -67,7 +69,7 @@ impl LogSize {
         }
     }
 
-    /// If the log is to be trimmed: the bytes since the last time, and how many entries stay.
+    /// If a trim is due, returns the bytes appended since the last trim, and the number of entries to keep.
     fn take_due(&self) -> Option<(u64, u64)> {
         let has_bytes = self.bytes.load(Ordering::Relaxed) >= self.limits.bytes;
         if !has_bytes && self.entries.load(Ordering::Relaxed) < self.limits.entries {
@@ -82,7 +84,8 @@ impl LogSize {
 /// Trims the log of a group whenever it is due; ends with the group.
 pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, network: Network, heartbeat: Duration) {
     let group = network.group;
-    // How many entries stay once the log is trimmed, and the bytes that are held meanwhile.
+    // `due`: the number of entries that the pending trim keeps. `held_bytes`: the bytes appended since the last full
+    // trim.
     let (mut due, mut held_bytes) = (None, 0);
     loop {
         let is_held = copies.drop_idle() || due.is_some();
@@ -107,7 +110,7 @@ pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, net
                 Ok(true) => (due, held_bytes) = (None, 0),
                 Ok(false) => {}
                 Err(reason) => {
-                    tracing::debug!(%group, reason, "the log is not trimmed any more");
+                    tracing::debug!(%group, reason, "log trimming has stopped");
                     return;
                 }
             }

@@ -29,7 +29,7 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Command, u64, ()>;
     type Entry = openraft::Entry<CommittedLeaderId<u64>, Self::Payload>;
-    #[allow(deprecated)] // its new path is a crate of its own, which this one would have to name as well
+    #[allow(deprecated)] // the new path is in another crate, which would become a direct dependency
     type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>
         = Reply<T>

@@ -1,8 +1,8 @@
 //! Holds a response until other datacenters have confirmed the write (remote-ack-needs-bytes).
 //!
-//! Invariants: a datacenter counts by its own report of its committed watermarks; calls that arrive while this
-//! datacenter is being closed share the next closing, so that many waiting writes cost few closings; nothing waits
-//! beyond the limit, except for the grace period of the last request.
+//! Invariants: only a datacenter's own report of its watermarks counts as its confirmation; calls that arrive while the
+//! closed timestamp is being advanced share the next advance, so that many waiting writes cause few of them; nothing
+//! waits longer than `remote_ack_wait`, except for the grace period of the last request.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +26,8 @@ impl Replication {
         self.copies_among(through, None, holders.clone(), needed).await
     }
 
-    /// Waits until `missing`, and at least `needed` datacenters in all, have everything up to `through`. If `among` is
-    /// given, only those datacenters are called.
+    /// Waits until every datacenter in `missing`, and at least `needed` datacenters in total, have all writes up to
+    /// `through`. If `among` is given, only those datacenters are called.
     pub(crate) async fn copies_among(
         &self,
         through: Timestamp,
@@ -39,8 +39,8 @@ impl Replication {
         let wait = inner.config.limits.remote_ack_wait;
         let until = Instant::now() + wait;
         let own = (inner.own(), inner.config.datacenter_name.as_str());
-        // Without this closing, the other datacenters learn only at the next periodic closing that nothing else
-        // precedes the write.
+        // Advance the closed timestamp now. Otherwise the watermarks of the other datacenters could not pass the write
+        // until the next periodic closing.
         let closing = async {
             let _ = tokio::time::timeout_at(until, close_through(inner, through)).await;
         };
@@ -80,8 +80,8 @@ async fn counted(
     Ok(())
 }
 
-/// Closes this datacenter through `through`, unless that has been done, so that the others know when they have
-/// everything up to that timestamp.
+/// Advances this datacenter's closed timestamp to at least `through`. The other datacenters need it to tell that they
+/// have all writes up to `through`.
 async fn close_through(inner: &Inner, through: Timestamp) {
     let mut closed = inner.closed_for_acks.lock().await;
     if *closed >= through {
@@ -90,7 +90,7 @@ async fn close_through(inner: &Inner, through: Timestamp) {
     match inner.close_now().await {
         Ok(now) => *closed = now,
         // The periodic closing continues, and the wait has its limit.
-        Err(error) => tracing::debug!(%error, "this datacenter was not closed for a write that others shall have"),
+        Err(error) => tracing::debug!(%error, "can't advance the closed timestamp for a remote acknowledgement"),
     }
 }
 
@@ -117,7 +117,7 @@ mod tests {
         assert!(count(&[2], &[3], &[2], 2).await.is_err());
         assert!(count(&[2, 3], &[], &[2, 3], 2).await.is_ok());
         let Err(RemoteError::Unreachable { datacenter, reason }) = count(&[2], &[3, 4], &[], 3).await else {
-            panic!("two of three are missing");
+            panic!("expected an error: two of three datacenters are missing");
         };
         assert!(datacenter.contains("dc-3") && datacenter.contains("dc-4") && reason.contains("cut"), "{reason}");
     }

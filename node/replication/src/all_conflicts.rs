@@ -18,7 +18,7 @@ use crate::conflicts::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery
 use crate::driver::Replication;
 use crate::error::reason_of;
 
-/// A loser and what it lost: its stamp, the bucket, the key, the kind.
+/// Identifies a conflict: the loser's stamp, the bucket, the key, and the kind of the lost write.
 type Place = (Stamp, String, String, String);
 
 /// A conflict with the stamps of its loser and its winner.
@@ -51,8 +51,8 @@ impl Merged {
         }
     }
 
-    /// Removes the restore ids of a datacenter's writes that it has not recorded as losers itself. That datacenter
-    /// replaced those writes before it knew of the conflict, and deletes their bytes.
+    /// Removes the restore id of each write of `datacenter` that is not in `recorded`, its own list of losers. The
+    /// datacenter overwrote such a write before it knew of the conflict, so it will delete the write's bytes.
     fn check_restore_ids(&mut self, datacenter: DatacenterId, recorded: &[Stamped]) {
         let recorded: BTreeSet<Stamp> = recorded.iter().map(|(loser, ..)| *loser).collect();
         for ((loser, ..), (_, conflict)) in &mut self.found {

@@ -1,5 +1,5 @@
-//! Spans of sampled writes that arrive from other datacenters: one until the entry is applied, and one until the bytes
-//! are here as well. Their log entries name the span in which they were committed.
+//! Trace spans for sampled writes that arrive from other datacenters. One span lasts until the log entry is applied, a
+//! second one until the bytes are here too. The log entry carries the trace context of the original write.
 //!
 //! Invariants: without a tracer, or for entries without a trace context, nothing is decoded or measured; a limited
 //! number of writes is followed at a time.
@@ -17,9 +17,9 @@ use crate::Replication;
 use crate::driver::Inner;
 use crate::sources::Source;
 
-/// Most writes whose bytes are awaited at a time; further ones have no span for them.
+/// The maximum number of open "bytes arrive" spans. Further writes get no such span.
 const WAITS_MAX: usize = 64;
-/// Most entries of one batch that get spans.
+/// The maximum number of entries in one batch that get spans.
 const ENTRIES_IN_BATCH_MAX: usize = 16;
 /// The longest wait for bytes, and the pause between checks.
 const BYTES_WAIT: Duration = Duration::from_secs(60);
@@ -74,7 +74,7 @@ impl Arrivals {
                 let began = Instant::now();
                 while inner.watermarks(&source).1 < written {
                     if began.elapsed() > BYTES_WAIT || *inner.stopping.borrow() {
-                        bytes.fail("they have not arrived in time");
+                        bytes.fail("the bytes have not arrived in time");
                         break;
                     }
                     tokio::time::sleep(LOOK_INTERVAL).await;

@@ -1,8 +1,8 @@
 //! `replication backlog`: which writes have not arrived in a datacenter, by key, the oldest first.
 //!
 //! The destination's own report gives its position (status-from-destination). The local logs list the writes after that
-//! position. They include the logs of all origins, so any datacenter can be queried. Each node lists the partitions
-//! that it leads.
+//! position. Every datacenter keeps the logs of all origins, so any datacenter can be queried. Each node lists the
+//! partitions that it leads.
 //!
 //! Invariant: a page is complete up to its last write; writes with the same time are never split between pages.
 
@@ -17,7 +17,7 @@ use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 
-/// Most writes on one page; a few more if they have the same time.
+/// The maximum number of writes on a page. It is exceeded to keep writes with the same timestamp together.
 pub const BACKLOG_PAGE_MAX: usize = 1000;
 
 /// Which writes to list.

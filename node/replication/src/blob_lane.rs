@@ -1,5 +1,5 @@
-//! The blob lane: one task per source datacenter follows its volumes and starts the fetches of what this datacenter
-//! mirrors.
+//! The blob lane: one task per source datacenter polls the source's list of volumes, and starts fetching those that
+//! this datacenter mirrors.
 //!
 //! `replicator::DataWatermark` decides what counts for W_data; `mirror_fetch` fetches the bytes. Chunks are transferred
 //! when they are written, not when their object commits. After a restart a mirror continues at the durable length of
@@ -7,9 +7,9 @@
 //!
 //! While the source does not respond, another member lists its volumes and serves the bytes (`relay`).
 //!
-//! Invariants: one fetch per volume; a mirror that can't be created is shown and retried, and delays no other; a source
-//! that has fewer bytes than were here when the request was sent went back in time, and W_data does not advance
-//! (seal-keeps-acknowledged, closed-before-watermark).
+//! Invariants: one fetch per volume; a mirror that can't be created is shown and retried, and delays no other; if the
+//! source reports fewer bytes than the mirror had before the request, the source went back in time, and W_data does not
+//! advance (seal-keeps-acknowledged, closed-before-watermark).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,7 +57,7 @@ pub(crate) struct RemoteVolume {
     held: Option<u64>,
 }
 
-/// The pause between requests for a forgotten datacenter's volume list, in which only mirrors change.
+/// The pause between requests for a forgotten datacenter's volume list. That list changes only when a mirror does.
 const ADOPTED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Follows one source's volumes until the driver stops.
@@ -104,7 +104,8 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         let link = via.link();
         let mut client = link.client();
         let deadline = wait + limits.call_grace;
-        // Taken before the request: fetches may already be ahead of the response.
+        // Read the lengths before the request. By the time the response arrives, fetches may have passed the lengths in
+        // it.
         let had: Lengths = inner.volumes.growing_lengths();
         let reply = call(deadline, request, |request| async move { client.list_volumes(request).await }).await;
         let problem = match reply {
@@ -172,18 +173,18 @@ fn take_map(inner: &Arc<Inner>, source: &Source, tasks: &mut JoinSet<()>, bytes:
             let inner = Arc::clone(inner);
             tasks.spawn(async move {
                 if let Err(error) = inner.control.learn_map(map).await {
-                    tracing::debug!(%error, "the cluster map of another datacenter is not kept yet");
+                    tracing::debug!(%error, "can't store the cluster map of another datacenter yet");
                 }
             });
         }
-        Ok(map) => tracing::error!(source = %source.peer.name, of = %map.datacenter, "a datacenter sent another's map"),
+        Ok(map) => tracing::error!(source = %source.peer.name, of = %map.datacenter, "received the wrong cluster map"),
         Err(error) => tracing::error!(source = %source.peer.name, %error, "a cluster map can't be read"),
     }
 }
 
-/// Processes a report, of the source's node `asked` or of a relay: creates the files of new mirrors, then updates the
-/// watermark. Returns the volumes to fetch, and whether that list is complete. A mirror that can't be created now is
-/// shown and retried with the next report, and delays no other.
+/// Processes a volume list from the source's node `asked`, or from a relay if `asked` is `None`. Creates the files of
+/// new mirrors, then updates the watermark. Returns the volumes to fetch, and whether that list is complete. A mirror
+/// that can't be created now is shown and retried with the next report, and delays no other.
 async fn take_report(
     inner: &Arc<Inner>,
     source: &Source,
@@ -215,7 +216,7 @@ async fn take_report(
     if !dropped.is_empty()
         && let Err(error) = inner.control.drop_mirrors(&dropped).await
     {
-        tracing::warn!(%error, "mirrors of dropped volumes are deleted later");
+        tracing::warn!(%error, "can't delete the mirrors of dropped volumes; will retry");
     }
     let report = RegistryReport {
         registry_closed: Timestamp::from_raw(reply.registry_closed),
@@ -227,8 +228,8 @@ async fn take_report(
             facts.primaries.extend(volumes.iter().map(|volume| (volume.id, volume.primary)));
         }
         if facts.watermark.begins_mirrors(&report) {
-            // This node's figure did not include the mirror (closed-before-watermark). With several nodes it counts
-            // from zero, because the former holder's file is deleted when this figure reaches the datacenter's
+            // This node's W_data did not cover the new mirror (closed-before-watermark). With several nodes it restarts
+            // from zero, because the former holder's file is deleted when this node's W_data reaches the datacenter's
             // committed watermark (`old-mirror-counts`). A single node had all committed data, and still has it.
             let mut committed = inner.control.watermarks().into_iter().filter(|_| inner.siblings.is_empty());
             let committed = committed.find(|report| report.source == source.id());
@@ -259,8 +260,8 @@ async fn take_report(
     Ok((due, failed.is_empty()))
 }
 
-/// Creates the files of mirrors of a forgotten datacenter that were assigned to this node. The relay's mirrors serve as
-/// templates.
+/// Creates the mirror files for a forgotten datacenter's volumes that are assigned to this node. The headers are taken
+/// from the relay's mirrors.
 async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[VolumeInfo]) {
     let is_due = |info: &&VolumeInfo| info.unreported && info.held_bytes > 0 && !info.code.is_empty();
     for info in volumes.iter().filter(is_due) {
@@ -276,8 +277,8 @@ async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[Vol
     }
 }
 
-/// Volumes of which the relay knows nothing but its own mirror, and that are mirrored here too. For a forgotten
-/// datacenter's volume, the longest mirror is all that is left.
+/// The volumes that both the relay and this node mirror, and on which the relay has no report from the source. For a
+/// forgotten datacenter's volume, the longest mirror is all that is left.
 fn held_only(inner: &Inner, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
     let unreported = volumes.iter().filter(|info| info.unreported && info.held_bytes > 0);
     let known = unreported.filter_map(|info| {

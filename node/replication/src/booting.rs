@@ -1,12 +1,12 @@
-//! What a booting node requests from others before it starts any group: their clocks (stamps-below-durable-bound), and
-//! which boots of it they remember (rollback-detected).
+//! Before a booting node starts any group, it asks other nodes for their clocks (stamps-below-durable-bound), and for
+//! the last boot that they remember of it (rollback-detected).
 //!
-//! A booting node with a wrong clock has no monotonic history to compare it with, and a node whose disk was set back
-//! can't detect that by itself. So it queries other nodes, for a limited time. They respond as soon as their port is
-//! open, so that a cluster whose nodes all start at once does not wait for itself.
+//! A booting node with a wrong clock has no monotonic history to compare it with, and a node whose disk was restored to
+//! an earlier state can't detect that by itself. So it queries other nodes, for a limited time. They respond as soon as
+//! their port is open, so that a cluster whose nodes all start at once does not wait for itself.
 //!
 //! Invariants: the wait is limited, and a datacenter whose peers are all unreachable still serves;
-//! `ClockGuard::check_peers` decides which clocks count, as it does later.
+//! `ClockGuard::check_peers` decides which clocks count, both at boot and while the node runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,12 +40,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct PeerReports {
     /// The number of nodes and datacenters whose clocks are known.
     pub clocks: usize,
-    /// The other datacenters that have responded, and those of them whose disk can hold a record of this datacenter.
+    /// The number of other datacenters that have responded, and how many of them have a used disk, and so could
+    /// remember this datacenter.
     pub datacenters: usize,
     pub remembering_datacenters: usize,
-    /// The latest boot of this node that a peer remembers, with the incarnation of its datacenter's logs then.
+    /// The latest boot of this node that a peer remembers, with the incarnation that this datacenter's logs had at that
+    /// boot.
     pub remembered: Option<RememberedBoot>,
-    /// The latest incarnation of these logs that a peer remembers, from whatever node.
+    /// The latest incarnation of this datacenter's logs that a peer has heard of from any node here.
     pub incarnation: Incarnation,
     /// Another node of its datacenter remembers a boot of this node.
     pub is_remembered_here: bool,
@@ -59,14 +61,14 @@ pub struct PeerReports {
     pub map: Option<DatacenterMap>,
     /// The control group of its datacenter has committed a cluster map.
     pub has_committed_map: bool,
-    /// Other nodes of its datacenter that refuse its certificate.
+    /// The number of other nodes of this datacenter that refuse this node's certificate.
     pub refusals: usize,
     /// Some node knows that this one was removed from its datacenter.
     pub is_removed: bool,
 }
 
 impl PeerReports {
-    /// The remembered boot, if it is later than this one: this node's disk went back in time, or was replaced
+    /// Returns the remembered boot if it shows that this node's disk went back in time or was replaced
     /// (rollback-detected). The boot counter is incremented on disk before it is sent to any peer, so no peer can
     /// otherwise know a later boot.
     pub fn went_back(&self, boot_counter: u64, disk: DiskState) -> Option<RememberedBoot> {
@@ -254,8 +256,8 @@ async fn boot(channel: &Channel, request: BootRequest) -> Result<BootReply, Stat
     call(BOOT_DEADLINE, request, |request| async move { client.boot(request).await }).await
 }
 
-/// The peer read its clock at some time between our two readings: the midpoint is wrong by half of the exchange at
-/// most.
+/// The peer read its clock at some time between our two readings: the midpoint is off by at most half of the round
+/// trip.
 fn offset_ms(requested_at: Timestamp, responded_at: Timestamp, theirs: Timestamp) -> i64 {
     let middle = requested_at.unix_ms().midpoint(responded_at.unix_ms());
     theirs.unix_ms() as i64 - middle as i64
@@ -290,16 +292,16 @@ mod tests {
         assert_eq!(
             reports.went_back(6, DiskState::Unused),
             Some(remembered),
-            "it was this node once, with another disk"
+            "an unused disk of a remembered node must count as replaced"
         );
         assert_eq!(
             reports.went_back(5, DiskState::Intact),
             Some(remembered),
-            "it was this node once, with a later disk"
+            "a boot counter that a peer already knows must count as a rollback"
         );
         assert_eq!(reports.went_back(2, DiskState::Intact), Some(remembered));
         let mut next = PeerReports::default();
         next.add_earlier(&reports);
-        assert_eq!(next.remembered, Some(remembered), "although no peer responds any more");
+        assert_eq!(next.remembered, Some(remembered), "earlier results must survive a round without responses");
     }
 }

@@ -31,13 +31,13 @@ pub enum BulkError {
     Connect { address: String, source: std::io::Error },
     #[error("no response from {address} within {} ms", .after.as_millis())]
     Deadline { address: String, after: Duration },
-    #[error("{address} broke the exchange: {source}")]
+    #[error("HTTP exchange with {address} failed: {source}")]
     Exchange { address: String, source: hyper::Error },
     #[error("{address} returned {status}: {reason}")]
     Status { address: String, status: StatusCode, reason: String },
     #[error("{address} sent {got} bytes, at most {limit} were requested")]
     TooLong { address: String, got: u64, limit: usize },
-    #[error("{name:?} is no server name")]
+    #[error("{name:?} is not a valid server name")]
     Name { name: String },
 }
 
@@ -137,7 +137,7 @@ impl BulkClient {
         };
         let result = tokio::time::timeout(deadline, exchange).await.unwrap_or_else(|_| Err(self.late(deadline)));
         if matches!(result, Err(BulkError::Deadline { .. })) {
-            self.idle.lock().clear(); // the others probably died too, without notice
+            self.idle.lock().clear(); // the idle connections are probably dead too
         }
         result
     }

@@ -65,13 +65,13 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// The longest time that a range request waits for bytes, whatever it specifies.
 pub const RANGE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The committed length of a range's volume.
+/// The response header with the committed length of the volume that a range was read from.
 pub const COMMITTED_HEADER: &str = "meridian-committed";
 /// The largest range of a volume in one response.
 pub const RANGE_BYTES_MAX: usize = NEEDLE_SIZE_MAX + (64 << 10);
 
 /// Serves the bulk port until `shutdown`, to members only. A new connection uses the certificate that `identity` has
-/// then. The connections of a node end when it is removed.
+/// then. A node's connections are closed when the node is removed from the cluster.
 pub async fn serve_bulk(
     listener: impl Listener,
     (identity, members): (Identity, Members),
@@ -94,7 +94,7 @@ pub async fn serve_bulk(
         let stream = match accepted {
             Ok(stream) => stream,
             Err(error) => {
-                tracing::warn!(%error, "accept at the bulk port");
+                tracing::warn!(%error, "can't accept a connection at the bulk port");
                 tokio::time::sleep(Duration::from_millis(50)).await; // EMFILE: descriptors may be freed meanwhile
                 continue;
             }
@@ -123,7 +123,7 @@ pub async fn serve_bulk(
             };
             let certificates = stream.get_ref().1.peer_certificates();
             let certificate = certificates.and_then(|chain| chain.first()).map(|leaf| leaf.clone().into_owned());
-            // A resumed session skips the check of the handshake: the check is made on the first request instead.
+            // A resumed TLS session skips the handshake's membership check, so the first request checks membership too.
             let checked = Arc::new(AtomicU64::new(0));
             let stream = members.admit(stream);
             let service = service_fn(move |request: Request<Incoming>| {
@@ -258,7 +258,7 @@ async fn delete(volumes: &VolumeSet, path: &str) -> Answer {
     }
 }
 
-/// Waits until there are bytes at an offset of a volume, or none will follow: the caller then checks.
+/// Waits until the volume has bytes at `offset`, can no longer grow, or `wait` has passed. The caller checks which.
 async fn await_bytes(
     volumes: &VolumeSet,
     (volume, offset): (VolumeId, u64),

@@ -13,7 +13,7 @@ use meridian_wire::replication::{PartitionSequence, StatusReply};
 /// The most changes that are read and named.
 const NAMED_MAX: usize = 8;
 
-/// The newest changes after the positions of `reply` in the catalogs' logs, at most `missing` of them.
+/// Names the newest catalog changes that the sender of `reply` does not have, at most `missing` of them.
 pub(crate) fn missing_changes(
     catalog: &GroupView,
     own: DatacenterId,

@@ -1,7 +1,8 @@
-//! Delays a request until this datacenter has what its session has seen in others (session-waits-for-token).
+//! Delays a request until this datacenter has the writes that the request's session has seen in other datacenters
+//! (session-waits-for-token).
 //!
 //! Invariants: it waits only for the datacenters that the token names, all at once and within one limit; no peer is
-//! queried, because the state of arrival is known here.
+//! queried, because this datacenter knows what it has received.
 
 use futures::future::try_join_all;
 use meridian_index::FALL_BACK_DATACENTER;
@@ -13,7 +14,7 @@ use crate::error::reason_of;
 use crate::service::await_watermark;
 
 /// # Errors
-/// `NotFound` for a datacenter that is not a member, `Unreachable` with the link that delays it.
+/// `NotFound` for a datacenter that is not a member, `Unreachable` with the link that is behind.
 pub(crate) async fn await_seen(inner: &Inner, wanted: &CausalToken) -> Result<(), RemoteError> {
     let bound = inner.config.limits.session_wait;
     // Every read in this datacenter sees what the datacenter acknowledged.

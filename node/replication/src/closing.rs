@@ -1,8 +1,8 @@
 //! Closed timestamps of this datacenter: a promise that nothing in this datacenter will be stamped at or below T any
 //! more (closed-before-watermark).
 //!
-//! Each node closes its own volumes, the control leader closes the registry, and `Meta` the partitions. For "now" all
-//! of them are closed at one stamp above everything that any node has acknowledged.
+//! Each node closes its own volumes, the control leader closes the registry, and `Meta` the partitions. `close_now`
+//! closes all of them at one timestamp, "now", which is above every write that any node has acknowledged.
 //!
 //! Invariants: "now" is above what was acknowledged before the call; the volumes of an unreachable node stay open, so
 //! that W_data waits for it.
@@ -47,7 +47,7 @@ impl Inner {
         self.volumes_moved.send_modify(|version| *version += 1);
     }
 
-    /// Requests that all other nodes of this datacenter close their volumes at a stamp; at zero it only reads their
+    /// Requests that all other nodes of this datacenter close their volumes at `at`. If `at` is zero, only reads their
     /// clocks.
     async fn query_siblings(&self, at: Timestamp) -> Vec<Timestamp> {
         let asked = self.siblings.iter().map(|sibling| async move {
@@ -58,7 +58,7 @@ impl Inner {
                 Ok(reply) => Some(Timestamp::from_raw(reply.timestamp)),
                 Err(status) => {
                     // Other nodes now lead its groups, and their clocks include what they applied.
-                    tracing::debug!(node = %sibling.name, reason = reason_of(&status), "a node does not close");
+                    tracing::debug!(node = %sibling.name, reason = reason_of(&status), "can't close a node's volumes");
                     None
                 }
             }
@@ -67,8 +67,9 @@ impl Inner {
     }
 }
 
-/// Closes this node's volumes and the registry, so that idle periods do not appear as lag (closed-before-watermark):
-/// soon after bytes were written on any node of the datacenter, and seldom while there are no writes.
+/// Closes this node's volumes and the registry, so that idle periods do not appear as lag (closed-before-watermark).
+/// This happens soon after any node of the datacenter has written bytes, and at longer intervals while there are no
+/// writes.
 pub(crate) async fn close_periodically(inner: Arc<Inner>) {
     let limits = &inner.config.limits;
     // A volume that is sealed meanwhile changes this total too.
@@ -82,7 +83,8 @@ pub(crate) async fn close_periodically(inner: Arc<Inner>) {
         let bytes_now = inner.volumes.growing_bytes();
         // W_data is the minimum over all nodes: an idle node would look like lag, and writers would be slowed for it.
         let others_moved = inner.siblings_moved.swap(false, Ordering::Relaxed);
-        // Writers that wait for a destination depend on its reports, which it sends when it receives news.
+        // Keep closing while writers are delayed. They wait for the destination's next report, and it reports only when
+        // it receives news.
         let has_moved = bytes_now != bytes || others_moved || inner.write_delay().is_some();
         if !has_moved && closed_at.elapsed() < limits.close_interval_idle {
             continue;
@@ -100,11 +102,11 @@ pub(crate) async fn close_periodically(inner: Arc<Inner>) {
             inner.meta.close_soon();
         }
         inner.close_own_volumes(now);
-        // One of the nodes is enough, and the control leader saves a round trip.
+        // Only one node needs to close the registry. The control leader can do so without a round trip.
         if inner.control.is_leader()
             && let Err(error) = inner.control.close_registry(now).await
         {
-            tracing::debug!(%error, "close the volume registry");
+            tracing::debug!(%error, "can't close the volume registry");
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The known committed lengths of this datacenter's volumes (seal-keeps-acknowledged): the last report of the primary,
-//! and what the mirrors hold. A seal consults them before it accepts a replica's length.
+//! and what the mirrors hold. They are checked before a volume is sealed at a replica's length.
 //!
 //! Invariants: every length was committed at some time, because mirrors accept nothing else (committed-bytes-only);
-//! each datacenter has `RESPONSE_WAIT` to respond. After that its mirror protects nothing, as if it had been a little
-//! slower.
+//! each datacenter has `RESPONSE_WAIT` to respond. After that its mirror is ignored, which is no worse than a mirror
+//! that lags behind.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,11 +28,11 @@ const READ_MAX: Duration = Duration::from_secs(60);
 /// How long a datacenter may take to report the length of its mirror.
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 
-/// Weak, because the driver holds control, which holds this.
+/// A weak reference avoids a cycle: the driver owns `Control`, and `Control` owns this value.
 struct Known(Weak<Inner>);
 
 impl Replication {
-    /// What control queries before it seals a volume.
+    /// The lengths that `Control` checks before it seals a volume.
     pub fn committed_lengths(&self) -> Arc<dyn CommittedLengths> {
         Arc::new(Known(Arc::downgrade(&self.inner)))
     }
@@ -53,7 +53,7 @@ impl CommittedLengths for Known {
         let Some(record) = inner.control.volume(volume) else { return reported.unwrap_or(0) };
         let mirrors = mirroring(inner, &record);
         let lengths = join_all(mirrors.iter().map(|source| mirror_length(inner, source, volume))).await;
-        // A mirror that does not respond protects nothing.
+        // Ignore mirrors that do not respond.
         lengths.into_iter().filter_map(Result::ok).chain(reported).max().unwrap_or(0)
     }
 

@@ -1,9 +1,10 @@
-//! The operator's listing and requests for the comparison of datacenters (`comparison_worker`).
+//! Lets an operator start a comparison of datacenters and list its results (`comparison_worker`).
 //!
 //! Each node compares the partitions and mirrors that are on its own disks, so that a replica that differs from the
 //! others of its datacenter is found too.
 //!
-//! Invariants: a difference is listed with its key, and with what was done about it; the list has a named limit.
+//! Invariants: a difference is listed with its key, and with what was done about it; a node lists at most
+//! `DIFFERENCES_LISTED_MAX` differences.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +21,7 @@ use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 
-/// Most differences that a node remembers, the newest ones.
+/// The maximum number of differences that a node remembers. The oldest are dropped first.
 const DIFFERENCES_LISTED_MAX: usize = 1000;
 
 /// What the nodes of one datacenter have compared. Field names are part of the API.
@@ -112,7 +113,7 @@ pub struct ComparisonRun {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CompareRequest {
-    /// The name of the other datacenter; the next one if there is none.
+    /// The name of the datacenter to compare with. `None`: the next one that responds.
     #[serde(default)]
     pub datacenter: Option<String>,
 }

@@ -1,8 +1,8 @@
 //! The gRPC service `Comparison`: responds to datacenters that compare their data with that of this one, and to nodes
 //! of this datacenter that collect what was found.
 //!
-//! Invariants: the caller is checked before anything else; reads of the store run where they delay no other task, and
-//! only a few at once; a correction is committed by the leader of its partition, and forwarded at most once.
+//! Invariants: the caller is checked before anything else; reads of the store run on blocking threads, at most
+//! `READS_MAX` at once; a correction is committed by the leader of its partition, and forwarded at most once.
 
 use async_trait::async_trait;
 use meridian_index::{
@@ -24,11 +24,11 @@ use crate::driver::Inner;
 use crate::needle_comparison::NEEDLES_LISTED_MAX;
 use crate::service::{ReplicationService, is_known};
 
-/// Most comparisons that read here at once, for all callers.
+/// The maximum number of concurrent comparison reads, over all callers.
 const READS_MAX: usize = 2;
-/// Most parts of a volume in one request.
+/// The maximum number of offsets that divide a volume in one request.
 const BOUNDS_MAX: usize = 64;
-/// Most rows that one call corrects.
+/// The maximum number of rows that one call corrects.
 const CORRECTIONS_MAX: usize = 256;
 
 static READS: Semaphore = Semaphore::const_new(READS_MAX);
@@ -68,7 +68,7 @@ impl ComparisonRpc for ReplicationService {
         if corrections.len() > CORRECTIONS_MAX || !is_known(inner, partition) {
             return Err(Status::invalid_argument(format!("at most {CORRECTIONS_MAX} rows of a known partition")));
         }
-        tracing::warn!(%partition, from = %peer.datacenter, rows = corrections.len(), "rows here are corrected");
+        tracing::warn!(%partition, from = %peer.datacenter, rows = corrections.len(), "correcting local rows");
         correct_rows(inner, partition, corrections, request.passed_on).await?;
         Ok(Response::new(CorrectRowsReply {}))
     }

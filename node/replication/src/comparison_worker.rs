@@ -41,7 +41,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(3);
 const REPEATS_MAX: usize = 3;
 /// Deadline of one request: the other datacenter may have to read many rows.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Most reasons that a requested comparison lists.
+/// The maximum number of failures that a requested comparison lists.
 const FAILURES_LISTED_MAX: usize = 20;
 
 const CYCLE_VERSION: u8 = 1;
@@ -206,7 +206,7 @@ impl Worker {
         let (file, bytes) = (self.config.file.clone(), self.cycle.encode());
         let stored = tokio::task::spawn_blocking(move || replace_file(&*RealDisk::new(), &file, &bytes)).await;
         if let Ok(Err(error)) = stored {
-            tracing::warn!(%error, "the position of the comparison is not stored");
+            tracing::warn!(%error, "can't store the position of the comparison");
         }
     }
 
@@ -409,7 +409,7 @@ fn take(mut comparison: Comparison<Sound>, view: &GroupView, reply: &ComparisonR
     Ok((comparison, differences))
 }
 
-/// Runs reads of the store where they delay no other task.
+/// Runs a read of the store on a blocking thread.
 async fn blocking<R: Send + 'static>(read: impl FnOnce() -> Result<R, String> + Send + 'static) -> Result<R, String> {
     tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?
 }

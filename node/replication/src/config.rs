@@ -44,7 +44,7 @@ pub struct ReplicationConfig {
 }
 
 impl ReplicationConfig {
-    /// The same configuration with the gate that also closes this node's ports to other datacenters.
+    /// Sets the gate. The same gate also closes this node's ports to other datacenters.
     #[must_use]
     pub fn with_gate(self, gate: &LinkGate) -> Self {
         Self { gate: gate.clone(), ..self }
@@ -75,13 +75,15 @@ pub struct ReplicationLimits {
     pub log_retain_bytes: u64,
     /// A write that takes longer fails: its bytes may have been deleted.
     pub write_max: Duration,
-    /// Requests that may wait at the source for bytes that are not written yet; fewer than `BULK_CONNECTIONS_MAX`.
+    /// The maximum number of requests that wait at the source for bytes that are not written yet. Must be below
+    /// `BULK_CONNECTIONS_MAX`.
     pub mirror_waits_max: usize,
     /// The number of failed checks after which a range is parked.
     pub mirror_attempts_max: u32,
-    /// How often the reports of the other datacenters are fetched and kept, for the time when one is unreachable.
+    /// How often the reports of the other datacenters are fetched. The last report is shown while a datacenter is
+    /// unreachable.
     pub status_interval: Duration,
-    /// A larger lag is shown as a warning, and one above the second limit as critical.
+    /// A lag of `lag_warn` or more is shown as a warning, and a lag of `lag_critical` or more as critical.
     pub lag_warn: Duration,
     pub lag_critical: Duration,
     /// How long a request waits for what its session has seen in other datacenters (session-waits-for-token).
@@ -90,7 +92,8 @@ pub struct ReplicationLimits {
     pub remote_ack_wait: Duration,
     /// Watermark reports are committed at most this often.
     pub report_interval: Duration,
-    /// A source closes its volumes and registry this often while bytes move, and `close_interval_idle` otherwise.
+    /// A source closes its volumes and registry this often while bytes are written, and every `close_interval_idle`
+    /// otherwise.
     pub close_interval: Duration,
     pub close_interval_idle: Duration,
 }

@@ -56,7 +56,7 @@ pub struct WrittenAt {
     pub timestamp: u64,
 }
 
-/// Most conflicts of one page.
+/// The maximum number of conflicts on a page.
 pub const CONFLICTS_PAGE_MAX: usize = 1000;
 
 /// Selects conflicts.

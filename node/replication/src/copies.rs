@@ -1,4 +1,5 @@
-//! What the other datacenters have of this one's writes, for buckets with a loss budget (`loss-within-budget`).
+//! Tracks which of this datacenter's writes the other datacenters have, for buckets with a loss budget
+//! (`loss-within-budget`).
 //!
 //! Invariants: a report can be outdated but never wrong, because W_data only grows, so an old report delays writes but
 //! loses none; the events of at most `BUCKETS_MAX` buckets are counted.
@@ -148,17 +149,17 @@ impl Replication {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BudgetState {
-    /// What would be lost is within the budget.
+    /// The writes at risk are within the budget.
     Held,
-    /// Writes wait until another datacenter has them: what would be lost does not grow.
+    /// Writes wait until another datacenter has them, so no further writes are put at risk.
     Waiting,
-    /// The datacenter reaches no other one, and refuses writes: what would be lost does not grow.
+    /// The datacenter reaches no other one, and refuses writes, so no further writes are put at risk.
     Refusing,
     /// The datacenter reaches no other one, and accepts writes without a copy.
     Exceeded,
 }
 
-/// The loss budget of a bucket, and the datacenter where it is under most pressure.
+/// The loss budget of a bucket, and the datacenter with the largest replication lag for it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BudgetStatus {
     pub bucket: String,
@@ -236,7 +237,8 @@ impl Replication {
     }
 }
 
-/// Whether all other datacenters have to mirror the same bytes of a datacenter, as far as their number shows.
+/// Whether all other datacenters have to mirror the same bytes of a datacenter, judged by the byte counts in its
+/// report.
 fn mirrors_alike(report: &StatusReply) -> bool {
     report.mirrored_to.windows(2).all(|pair| pair[0].bytes == pair[1].bytes)
 }

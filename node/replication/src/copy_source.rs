@@ -1,9 +1,9 @@
 //! The source's side of a full copy: parts of a partition's state as of one moment, for another datacenter.
 //!
-//! Invariants: a view contains everything that was acknowledged here before it was taken, so that it is never older
-//! than what the caller has arranged with all members (silent-member-counts-zero); a partition that is incomplete
-//! itself is not used as a source; at most `VIEWS_MAX` views are kept, and none that is not read from for
-//! `VIEW_IDLE_MAX`, because a view keeps overwritten rows of all groups on disk.
+//! Invariants: a view contains everything that was acknowledged here before it was taken, so it is never older than the
+//! caller's request that all members count it as empty (silent-member-counts-zero); a partition that is incomplete
+//! itself is not used as a source; at most `VIEWS_MAX` views are kept, and each is dropped after `VIEW_IDLE_MAX`
+//! without a read, because a view keeps overwritten rows of all groups on disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -117,7 +117,7 @@ pub(crate) async fn copy_part(
         }
         name => {
             let view = inner.copy_views.get(reader, partition, name);
-            (name, view.ok_or_else(|| Status::not_found("the state was released; begin with a new one"))?)
+            (name, view.ok_or_else(|| Status::not_found("the view was released; request a new one"))?)
         }
     };
     let (own, size_max) = (inner.own(), (request.size_max as usize).min(LOG_BATCH_SIZE_MAX));
@@ -143,7 +143,7 @@ pub(crate) async fn copy_part(
     Ok(CopyPartitionReply { view: name, rows: Some(rows), through, logs: logs.collect(), hash: hash.0.to_vec().into() })
 }
 
-/// From now on a datacenter counts as having nothing until it reports again, on all nodes here that are alive.
+/// Makes all live nodes of this datacenter assume that `member` has no data, until `member` reports again.
 pub(crate) async fn count_as_empty(inner: &Inner, member: DatacenterId, node_only: bool) -> Result<(), Status> {
     if !inner.stable.lock().count_as_empty(member) {
         let reason = format!("datacenter {member} is not known as a member on node {} yet", inner.config.local.node);

@@ -1,10 +1,10 @@
 //! The datacenters of the cluster: their rows in the catalog, which of them know the last change, and how one is added.
 //!
-//! The catalog's rows decide. A datacenter that was configured from the start and has no row is a member; one that was
-//! added and has not copied the catalog yet is joining.
+//! The catalog's rows are authoritative. A datacenter that was configured from the start and has no row is a member;
+//! one that was added and has not copied the catalog yet is joining.
 //!
-//! Invariant: an id is issued once (ids-issued-once): `meridian dc add` writes nothing under it before every datacenter
-//! has the row as it was written.
+//! Invariant: an id is issued once (ids-issued-once): `meridian dc add` does not use the id until every datacenter has
+//! that exact row.
 
 use std::time::Duration;
 
@@ -102,15 +102,15 @@ impl Inner {
         view.is_some_and(|view| queries::datacenter(&view, datacenter).is_ok_and(|row| row.is_some()))
     }
 
-    /// Whether this datacenter and all others but `changed` understand the rows, as far as they have reported. Another
-    /// lost datacenter must not prevent a change.
+    /// Whether this datacenter and all others but `changed` understand the rows, as far as they have reported.
+    /// Datacenters that have not reported are ignored, so that a second lost datacenter can't block the change.
     fn understands_rows(&self, changed: DatacenterId) -> bool {
         let levels = self.feature_levels.lock();
         let mut others = levels.iter().filter(|(other, _)| **other != changed);
         self.control.feature_level() >= DATACENTERS_LEVEL && others.all(|(_, level)| *level >= DATACENTERS_LEVEL)
     }
 
-    /// The rows of this datacenter's catalog, for another one.
+    /// The datacenter rows of the local catalog, as a reply to another datacenter.
     pub(crate) fn datacenters_reply(&self) -> Result<DatacentersReply, String> {
         let view = self.meta.local_view(PartitionId::CATALOG).map_err(|error| error.to_string())?;
         let rows = queries::datacenters(&view).map_err(|error| error.to_string())?;
@@ -145,8 +145,8 @@ impl Replication {
         here.all(|partition| self.inner.copy_row(partition).is_some())
     }
 
-    /// Whether this node leads the catalog, and every partition of this datacenter has been copied: the catalog is
-    /// complete last.
+    /// Whether this node leads the catalog, and every partition of this datacenter has been copied. Checking the
+    /// catalog is enough, because it is marked complete last.
     pub fn has_copied_all(&self) -> bool {
         let copy = self.inner.copy_row(PartitionId::CATALOG);
         self.inner.meta.serving(PartitionId::CATALOG) && copy.is_some_and(|copy| copy.phase == CopyPhase::Done)
@@ -253,7 +253,8 @@ impl Replication {
         Ok(AddedDatacenter { id: id.get(), changed, others })
     }
 
-    /// The row of a datacenter, or the one that it gets with its first change, and the stamp that a change names.
+    /// Returns the row of a datacenter, and the stamp to pass to `change_datacenter`. If the datacenter has no row yet,
+    /// returns a new row and no stamp.
     ///
     /// # Errors
     /// `NoSuchDatacenter`; the catalog can't be read.
@@ -276,14 +277,15 @@ impl Replication {
         Ok((DatacenterRow { id, name, state: DatacenterState::Member, nodes, forgotten: None, changed }, None))
     }
 
-    /// Writes the row of a datacenter in place of the one that was changed at `before`.
+    /// Replaces the row of a datacenter, if the stored row has the stamp `before`.
     ///
     /// # Errors
     /// `BadDatacenter` when the catalog refuses it; `Meta` when it could not be committed in time.
     pub async fn change_datacenter(&self, row: DatacenterRow, before: Option<Stamp>) -> Result<(), ReplicationError> {
         let (inner, name) = (&self.inner, row.name.to_string());
         let (request, until) = (meridian_env::entropy::request_id(), Instant::now() + CHANGE_WAIT_MAX);
-        // If the row already exists, all datacenters understand it. Soon after a start the levels still rise.
+        // If the row already exists, all datacenters understand it. Otherwise wait, because the reported feature levels
+        // are still rising shortly after a start.
         while before.is_none() && !inner.understands_rows(row.id) {
             if Instant::now() + CHANGE_PAUSE >= until {
                 let reason = "a datacenter runs an older release: upgrade all nodes first".to_owned();
@@ -369,7 +371,7 @@ impl Replication {
     }
 }
 
-/// The datacenters that do not have this row as it is, with the reason.
+/// The datacenters that do not have this version of the row, each with the reason.
 fn not_agreed(row: &DatacenterRow, known: &[Known]) -> Vec<String> {
     let others = known.iter().filter(|one| one.id != row.id);
     let waits = others.filter_map(|Known { name, reply, .. }| match reply {

@@ -3,8 +3,8 @@
 //!
 //! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node requests the number of deletes
 //! of each volume from all nodes that hold replicas, and fetches the deletes that it has not applied yet. After a start
-//! it fetches all of them again, which does not change the union. So a copy has every delete soon after a network
-//! partition ends, however long it lasted.
+//! it fetches all of them again, which is harmless, because applying a delete twice changes nothing. So a copy has
+//! every delete soon after a network partition ends, however long it lasted.
 //!
 //! Invariants: only the volume's own datacenter is queried; a volume whose deletes could not be fetched is requested
 //! again; nothing is fetched while nothing has changed.
@@ -23,7 +23,7 @@ use crate::bulk_server::{delete_counts_path, deletes_path};
 use crate::driver::Inner;
 use crate::sources::Source;
 
-/// Time between two requests to one node, for each node that is queried. With many nodes, requests become rarer.
+/// The pause between two rounds is this value times the number of queried nodes, and at least `ROUND_MIN`.
 const ROUND_PER_NODE: Duration = Duration::from_millis(20);
 const ROUND_MIN: Duration = Duration::from_secs(1);
 /// Deadline of one request.
@@ -33,8 +33,8 @@ const COUNTS_SIZE_MAX: usize = 64 << 20;
 const COUNT_SIZE: usize = 16;
 const TOKEN_SIZE: usize = 8;
 
-/// How many deletes the volumes on a node have, preceded by a token that identifies the list; only the token if the
-/// caller knows the list already.
+/// Encodes a token that identifies the list, followed by the number of deletes of each volume on this node. If the
+/// token equals `known`, encodes only the token.
 pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64) -> Bytes {
     let own = || counts.iter().filter(|counted| !counted.mirror);
     let token = own().fold(1u64, |token, counted| {
@@ -89,7 +89,7 @@ pub(crate) async fn follow_siblings(inner: Arc<Inner>) {
     follow(&inner, inner.own(), links).await;
 }
 
-/// `links` lead to the current nodes.
+/// `links` returns a client for each current node.
 async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<BulkClient>>) {
     let mut holders: Vec<Holder> = Vec::new();
     loop {
@@ -103,7 +103,7 @@ async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<
         tokio::time::sleep(ROUND_MIN.max(ROUND_PER_NODE * holders.len() as u32)).await;
         for outcome in join_all(holders.iter_mut().map(|holder| holder.ask(inner))).await {
             if let Err(reason) = outcome {
-                tracing::debug!(%owner, reason, "deletes of volumes are not known yet");
+                tracing::debug!(%owner, reason, "can't fetch the deletes of volumes; will retry");
             }
         }
     }
@@ -149,7 +149,7 @@ pub(crate) async fn take_deletes(
     loop {
         let path = deletes_path(volume, generation, usize::try_from(reached).unwrap_or(usize::MAX));
         let bytes = bulk.get(&path, DELETES_IN_MESSAGE_MAX * COUNT_SIZE, DEADLINE).await;
-        let deletes = decode_deletes(&bytes.map_err(|error| error.to_string())?).ok_or("no list of deletes")?;
+        let deletes = decode_deletes(&bytes.map_err(|error| error.to_string())?).ok_or("invalid delete list")?;
         let count = deletes.len();
         if count > 0 {
             inner.volumes.delete_all(volume, &deletes).await.map_err(|error| error.to_string())?;
@@ -183,6 +183,6 @@ mod tests {
         assert_eq!(decode_counts(&later, owner).unwrap().1[0].count, 8);
         assert_eq!(decode_counts(&first, DatacenterId::new(2).unwrap()), None, "volumes of another datacenter");
         assert_eq!(decode_counts(&first[..first.len() - 1], owner), None);
-        assert_ne!(encode_counts(&[], 0)[..], [0; TOKEN_SIZE], "no list is named like none");
+        assert_ne!(encode_counts(&[], 0)[..], [0; TOKEN_SIZE], "token 0 is reserved for 'no list known'");
     }
 }

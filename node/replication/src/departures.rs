@@ -1,11 +1,11 @@
-//! Datacenters that leave the cluster or were lost, as each node follows them.
+//! Each node's view of the datacenters that are leaving the cluster or were lost.
 //!
 //! The catalog lists these datacenters. Nothing more is accepted from a lost datacenter, except data that another
 //! survivor has from it. The mirrors of a forgotten datacenter stay, and survivors complete them from each other. A
 //! datacenter that leaves, or that learns that it was given up, accepts no writes.
 //!
 //! This module makes no decisions. `forgetting` and `leaving` make them, at an operator's request. Invariant: a
-//! datacenter counts as given up only when nothing that was received from it before can still be applied.
+//! datacenter counts as given up only after every batch already received from it has been applied or dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,11 +25,11 @@ use crate::{PeerDatacenter, PeerNode, blob_lane};
 
 /// How often the rows are read.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long batches of a lost datacenter that were received before may still wait for their commit: longer than a
-/// proposal may take, and with time for the other nodes here to read the row.
+/// How long after a datacenter is declared lost a batch already received from it may still be committed. This covers
+/// the deadline of a proposal, plus time for the other nodes here to read the row.
 const LATE_BATCHES_MAX: Duration = Duration::from_secs(15);
-/// How long a write that a node had accepted before it refuses writes may still wait for its commit: longer than a
-/// mutation is retried.
+/// How long after a node starts refusing writes a write that it accepted earlier may still be committed. This is longer
+/// than a mutation is retried.
 const LATE_WRITES_MAX: Duration = Duration::from_secs(12);
 /// How often the leader of the control group checks whether volumes need other mirrors.
 const MIRRORS_INTERVAL: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ const ADOPTED_INTERVAL: Duration = Duration::from_secs(30);
 /// What this node knows of datacenters that are gone or leave.
 #[derive(Default)]
 pub(crate) struct Departures {
-    /// Since when nothing is accepted directly from each lost datacenter.
+    /// When this node stopped accepting data directly from each lost datacenter.
     given_up: Mutex<BTreeMap<DatacenterId, Instant>>,
     /// Forgotten datacenters with mirrors here, which are completed from those of the other survivors.
     pub adopted: SourceMap,
@@ -60,7 +60,7 @@ impl Departures {
         self.given_up.lock().get(&datacenter).is_some_and(|since| since.elapsed() >= LATE_BATCHES_MAX)
     }
 
-    /// Whether this datacenter leaves, and nothing that a client has sent to this node before can still be committed.
+    /// Whether this datacenter is leaving, and no write that this node accepted earlier can still be committed.
     pub fn takes_no_writes(&self) -> bool {
         self.leaving_since.lock().is_some_and(|since| since.elapsed() >= LATE_WRITES_MAX)
     }
@@ -166,7 +166,8 @@ fn take(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     }
 }
 
-/// Lets the mirrors of a forgotten datacenter be completed from those of other survivors, now and after later losses.
+/// Starts a blob lane that completes the local mirrors of a forgotten datacenter from the mirrors of other survivors.
+/// The lane keeps running, because mirrors may be lost later.
 fn adopt(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     if inner.departures.adopted.contains(row.id) {
         return;
@@ -188,7 +189,7 @@ fn adopt(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
             let start = |source: &Arc<Source>| vec![lanes.spawn(blob_lane::run(Arc::clone(inner), Arc::clone(source)))];
             inner.departures.adopted.add(Arc::new(source), start);
         }
-        Err(error) => tracing::error!(datacenter = %row.name, %error, "the mirrors of a forgotten datacenter"),
+        Err(error) => tracing::error!(datacenter = %row.name, %error, "can't follow a forgotten datacenter's mirrors"),
     }
 }
 
@@ -204,7 +205,7 @@ async fn renew_mirrors(inner: Arc<Inner>) {
         match inner.control.renew_mirror_sets().await {
             Ok(0) => {}
             Ok(count) => tracing::info!(count, "volumes get other mirrors, because the datacenters have changed"),
-            Err(error) => tracing::debug!(%error, "the mirrors of volumes are looked at again"),
+            Err(error) => tracing::debug!(%error, "can't reassign the mirrors of volumes; will retry"),
         }
         if adopted_at.elapsed() >= ADOPTED_INTERVAL {
             adopted_at = Instant::now();
@@ -226,7 +227,7 @@ async fn adopt_further(inner: &Inner, forgotten: &Source) {
     if !inner.siblings.is_empty()
         && let Err(error) = inner.control.assign_mirrors(&volumes).await
     {
-        return tracing::debug!(%error, "volumes of a forgotten datacenter are mirrored later");
+        return tracing::debug!(%error, "can't assign mirrors for a forgotten datacenter; will retry");
     }
     let (count, datacenter) = (volumes.len(), forgotten.peer.name.to_string());
     tracing::info!(count, datacenter, "volumes of a forgotten datacenter get a second mirror, here");

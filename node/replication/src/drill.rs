@@ -5,8 +5,8 @@
 //! for longer than `LINKS_CLOSED_MS_MAX` after the command has died. It is not stored: a node that restarts during a
 //! drill is closed again at the next renewal.
 //!
-//! Invariants: no setting of the machine's network is changed; clients of the closed datacenter are served; a position
-//! is that of the whole datacenter, whichever node responds.
+//! Invariants: no setting of the machine's network is changed; clients of the closed datacenter are served; every node
+//! reports the log positions of the whole datacenter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +72,7 @@ pub struct DrillPosition {
     pub datacenter: String,
     /// The last applied entry of each partition, the catalog included.
     pub applied: Vec<DrillPlace>,
-    /// The last entries that are complete with their bytes, by W_data; at or before those of `applied`.
+    /// The last entry of each partition whose bytes are here too, according to W_data. Never later than `applied`.
     pub whole: Vec<DrillPlace>,
     /// The length of each mirrored volume, in bytes.
     pub volumes: Vec<(u32, u64)>,
@@ -102,7 +102,7 @@ pub struct DrillWrite {
     pub place: DrillPlace,
     /// When it was stamped, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// `write`, `delete`, `delete version`, `change`, `bucket`, `user`, `group` or `datacenter`.
+    /// `write`, `delete`, `delete version`, `rename`, `change`, `bucket`, `user`, `group` or `datacenter`.
     pub what: String,
     /// The name of the bucket, or its id if it is deleted; empty for users and groups.
     pub bucket: String,
@@ -167,7 +167,7 @@ impl Replication {
     /// Closes the links between this datacenter and all others, on all of its nodes, or opens them.
     ///
     /// # Errors
-    /// This datacenter can't be closed at one stamp. Its links are then open.
+    /// The closed timestamp of this datacenter can't be advanced. The links are then opened again.
     pub async fn set_links(&self, request: &LinksRequest) -> Result<LinksReport, ReplicationError> {
         let inner = &self.inner;
         let silent = self.set_all_links(request.for_ms).await;
@@ -288,7 +288,7 @@ fn writes_behind(
     Ok(writes)
 }
 
-/// A mutation in words, without its place and time.
+/// Describes a mutation. The caller fills in the log position and the time.
 fn described(mutation: Mutation, name_of: impl Fn(BucketId) -> String) -> DrillWrite {
     let write = |what: &str, bucket: String, key: String| DrillWrite {
         place: (0, 0, 0),

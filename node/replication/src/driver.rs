@@ -74,10 +74,10 @@ pub(crate) struct Inner {
     pub volumes_moved: watch::Sender<u64>,
     /// When each datacenter's last pull got a response with news.
     pub responded: Mutex<BTreeMap<DatacenterId, tokio::time::Instant>>,
-    /// Incremented when a volume of this node has news for the other nodes of this datacenter.
+    /// Incremented when a volume of this node changes in a way that the other nodes of this datacenter must learn.
     pub node_volumes_moved: watch::Sender<u64>,
     pub observed: Observed,
-    /// The last reports, without their times.
+    /// The last watermark reports of this node, with `reported_at` cleared.
     reported: Mutex<Vec<NodeReport>>,
     /// Set when the node stops: calls that wait here for news return at once.
     pub stopping: watch::Sender<bool>,
@@ -97,7 +97,8 @@ pub(crate) struct Inner {
     pub session: RequestId,
     /// Set when a peer remembers a later boot of this node than its disk records.
     pub went_back: watch::Sender<Option<RememberedBoot>>,
-    /// How far this datacenter was closed for writes that wait for other datacenters; locked while it is being closed.
+    /// The last closed timestamp that was set for a write that waits for other datacenters. The lock is held while the
+    /// timestamp is advanced.
     pub closed_for_acks: tokio::sync::Mutex<Timestamp>,
     pub forwards: Forwards,
     /// What the others have of this datacenter's writes, as they reported.
@@ -110,11 +111,11 @@ pub(crate) struct Inner {
     pub reported_members: ReportedMembers,
     pub rebuilding: RebuildState,
     pub copy_views: CopyViews,
-    /// When the logs are cut for members that are away.
+    /// When each member last responded. Logs are cut for members that are away.
     pub log_cuts: LogCuts,
     /// What waits for reclaim.
     pub reclaim: ReclaimState,
-    /// How far the volumes here were read again.
+    /// The progress of the verification of this node's volumes.
     pub verification: VerificationState,
     /// What was compared with other datacenters.
     pub comparison: ComparisonState,
@@ -137,7 +138,8 @@ impl Replication {
         volumes: Arc<VolumeSet>,
         clock: Arc<HybridClock>,
     ) -> Result<Self, ReplicationError> {
-        // With several nodes the committed value covers all of them and says nothing about this one's mirrors.
+        // With several nodes, the committed watermark covers the whole datacenter and says nothing about this node's
+        // mirrors.
         let alone = config.siblings.is_empty();
         let committed = control.watermarks().into_iter().filter(|_| alone);
         let committed: BTreeMap<DatacenterId, Timestamp> =
@@ -287,7 +289,7 @@ impl Inner {
         self.config.local.datacenter
     }
 
-    /// Another datacenter, whose mirrors here are complete through `data`.
+    /// Creates the `Source` for another datacenter. The local mirrors of its volumes are complete through `data`.
     pub fn new_source(&self, peer: &PeerDatacenter, data: Timestamp) -> Result<Source, ReplicationError> {
         let (config, clock) = (&self.config, Arc::clone(&self.clock));
         let dialer = (&config.dialer.gated(&config.gate), &config.timings);
@@ -344,8 +346,8 @@ impl Inner {
     }
 
     /// Records a destination's report of its W_data for this datacenter. Zero means that the destination is stopped
-    /// rather than slow. This node passes the report on to the other nodes here, at once while writers may have to
-    /// wait.
+    /// rather than slow. This node passes the report on to the other nodes here. It does so immediately if the lag may
+    /// delay writers.
     pub fn receive_lag(&self, destination: DatacenterId, durable_through: u64) {
         self.apply_lag(destination, durable_through);
         self.lags.lock().insert(destination, (self.monotonic_ms(), durable_through));
@@ -388,8 +390,8 @@ impl Inner {
         if is_stopped { 0 } else { data.raw() }
     }
 
-    /// Both watermarks of a source. A single node reads its own state; with several nodes the committed reports of all
-    /// count, because no node has everything.
+    /// Both watermarks of a source. A single node reads its own state. With several nodes, no node has everything, so
+    /// the committed reports of all nodes are used.
     pub fn watermarks(&self, source: &Source) -> (Timestamp, Timestamp) {
         if !self.siblings.is_empty() {
             let committed = self.control.watermarks().into_iter().find(|report| report.source == source.id());
@@ -412,7 +414,7 @@ impl Inner {
         };
         if moved && let Err(error) = self.control.report_watermarks(reports).await {
             self.reported.lock().clear();
-            tracing::warn!(%error, "commit a watermark report");
+            tracing::warn!(%error, "can't commit a watermark report");
         }
     }
 

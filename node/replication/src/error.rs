@@ -38,9 +38,9 @@ pub enum ReplicationError {
     Control(#[from] meridian_control::ControlError),
     #[error("an entry of the log of partition {partition} can't be read: {reason}")]
     Damaged { partition: u16, reason: String },
-    #[error("the clock gives no stamp: {0}")]
+    #[error("the clock can't issue a stamp: {0}")]
     Clock(#[from] meridian_replicator::ClockError),
-    #[error("{text:?} is no place to go on from; take it from the page before")]
+    #[error("{text:?} is not a valid page token; use the one from the previous page")]
     BadToken { text: String },
     #[error("{text:?} is not a point to wait for ({reason}); write `now`, or the x-meridian-token of a response")]
     BadUntil { text: String, reason: String },

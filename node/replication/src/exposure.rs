@@ -2,9 +2,9 @@
 //! that are not stored elsewhere.
 //!
 //! Computed from reports alone. The datacenter's own report gives what it has acknowledged, and each destination's
-//! report gives what is complete there (status-from-destination: the source never counts more). Pure. Invariants: both
-//! figures are upper bounds of what was acknowledged before the datacenter's report was made; a destination without a
-//! report has nothing.
+//! report gives what is complete there (status-from-destination: the source never assumes more than the destination has
+//! reported). Pure. Invariants: both figures are upper bounds, but cover only writes acknowledged before the datacenter
+//! made its report; a destination without a report is assumed to have nothing.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use meridian_replicator::{Exposed, HeldCopies, HoldingReport, RebuildReport, Seq
 use meridian_types::{DatacenterId, PartitionId};
 use meridian_wire::replication::{DatacenterBytes, PartitionSequence, RebuildStatus, SourceStatus, StatusReply};
 
-/// Entries and bytes of `source` that `destination` is missing, by their reports: the backlog of an unreachable
-/// destination.
+/// The entries and bytes of `source` that `destination` is missing, computed from their reports. Used when the
+/// destination is unreachable.
 pub(crate) fn backlog_of(destination: &StatusReply, source: &StatusReply, to: DatacenterId) -> (u64, u64) {
     let known = destination.sources.iter().find(|known| known.source == source.datacenter).cloned().unwrap_or_default();
     let entries = source.heads.iter().map(|head| {

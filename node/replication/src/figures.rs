@@ -7,7 +7,8 @@ use meridian_wire::replication::LinkState;
 use crate::driver::Replication;
 use crate::report::recent_report;
 
-/// The greatest age of a report used by a scrape: longer than the time between two rounds of `stable`, which makes one.
+/// The maximum age of a report that a scrape reuses. Each round of `stable` makes a report, and rounds are more
+/// frequent than this.
 const REPORT_AGE_MS_MAX: u64 = 5000;
 
 /// One node's figures of replication.

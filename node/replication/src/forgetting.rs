@@ -1,9 +1,9 @@
 //! Forgets a datacenter. The survivors agree on which of its data any of them has. The writes whose bytes are lost are
 //! listed, and their keys fall back to complete versions. After that, nothing waits for the datacenter any more.
 //!
-//! Each step is a request of its own, so that an operator's command shows the progress and writes the list before
-//! anything is changed. Each may be repeated, at any node of any survivor. The state is in the catalog: *lost* from the
-//! first step on, *forgotten* after the last.
+//! Each step is a separate request, so that the operator's command can show progress, and can save the list of lost
+//! writes before anything is changed. Each step may be repeated, at any node of any survivor. The state is in the
+//! catalog: *lost* from the first step on, *forgotten* after the last.
 //!
 //! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`); the lost datacenter counts for
 //! the stable times until every survivor has applied all fall-backs (`forgotten-leaves-last`).
@@ -38,11 +38,11 @@ const OTHERS_MAX: Duration = Duration::from_secs(30);
 /// How long a request waits until the others have applied the local logs, and the pause between two checks.
 const HEADS_MAX: Duration = Duration::from_secs(5);
 const HEADS_PAUSE: Duration = Duration::from_millis(200);
-/// Versions that are read at once, and the time and the lost writes after which a page ends.
+/// The number of versions read in one step. A page ends after `PAGE_TIME`, or when it has `WRITES_IN_PAGE` lost writes.
 const ROWS_IN_STEP: usize = 10_000;
 const PAGE_TIME: Duration = Duration::from_secs(3);
 const WRITES_IN_PAGE: usize = 1000;
-/// How long a key may be frozen, because a bucket was being deleted or moved.
+/// How long a fall-back waits for a write freeze, left by the deletion or the move of a bucket, to be lifted.
 const FROZEN_MAX: Duration = Duration::from_secs(30);
 /// Fall-backs that are proposed at once.
 const FALL_BACKS_AT_ONCE: usize = 64;
@@ -58,7 +58,7 @@ pub struct DepartureRequest {
     /// Only reports what would happen.
     #[serde(default)]
     pub dry_run: bool,
-    /// All datacenters that are lost, this one included: they can't confirm its loss. Empty for one that leaves.
+    /// All lost datacenters, including `name`. They are not asked to confirm the loss. Empty if `name` is leaving.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_lost: Vec<String>,
 }
@@ -123,7 +123,7 @@ pub struct LostWritePage {
     pub next: Option<String>,
 }
 
-/// What a part of the fall-backs has changed.
+/// The result of one page of fall-backs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FallBackPage {
     pub replaced: u64,
@@ -167,8 +167,8 @@ impl Inner {
             let nodes = former.get(&volume).into_iter().flatten().copied().chain([node]);
             let length = self.longest_mirror(volume, nodes).map_err(|node| {
                 format!(
-                    "node {node} has not reported volume {volume} yet, of which it has a copy; start it, or remove it if \
-                     it is lost"
+                    "node {node} has not reported volume {volume} yet, of which it has a copy; start it, or remove \
+                     it if it is lost"
                 )
             })?;
             mirrors.insert(volume, length);
@@ -249,8 +249,8 @@ impl Replication {
     }
 
     /// Declares a datacenter lost. From now on the others accept nothing from it, and refuse its requests. A datacenter
-    /// that left may still respond. Any other must be unreachable from every member, and each member has to confirm
-    /// that. A dry run only returns what would be lost.
+    /// in the state `leaving` may still respond. Any other must be unreachable from every member, and each member has
+    /// to confirm that. A dry run only returns what would be lost.
     ///
     /// # Errors
     /// `NoSuchDatacenter`; `BadDatacenter` for this datacenter, or one that may still run.
@@ -347,8 +347,8 @@ impl Replication {
         Ok(LostWritePage { writes, next })
     }
 
-    /// Returns the keys of lost writes to their newest complete versions, a part at a time. To be called when the list
-    /// of `lost_writes` is stored.
+    /// Reverts each key with a lost write to its newest complete version, a page at a time. Call it after the list from
+    /// `lost_writes` has been saved.
     ///
     /// # Errors
     /// As `lost_writes`; a partition did not commit a fall-back: repeat the request.
@@ -426,8 +426,8 @@ impl Replication {
         })
     }
 
-    /// The survivors that have not applied all survivors' log entries that exist here, including all fall-backs. An
-    /// interrupted command may have made some of them in another datacenter.
+    /// Lists the survivors that are missing log entries which this datacenter has, such as fall-backs. The logs of all
+    /// survivors are checked, because an interrupted command may have written fall-backs in another datacenter.
     async fn behind_logs(&self, lost: DatacenterId) -> Result<Vec<String>, ReplicationError> {
         let own = self.inner.own();
         let others = self.inner.sources.all().into_iter().map(|source| source.id());
@@ -444,7 +444,8 @@ impl Replication {
                 heads.entry(*origin).or_default().insert(partition, OriginCursor::from(position));
             }
         }
-        // Clients keep writing. The others must reach these heads, and not those of a later request.
+        // Wait here for these heads. Clients keep writing, so a repeated request would read newer heads and might never
+        // succeed.
         let until = Instant::now() + HEADS_MAX;
         loop {
             let mut missing = BTreeSet::new();
@@ -560,7 +561,8 @@ impl Replication {
         self.inner.departures.lengths(datacenter).ok_or_else(|| Self::conflict(name, progress.waits_for.join("; ")))
     }
 
-    /// The length that the other datacenters have of each volume of a datacenter that may still grow.
+    /// The longest mirror of each volume of a datacenter, as of now. Used for dry runs, where the volumes may still
+    /// grow.
     async fn lengths_now(
         &self,
         name: &str,

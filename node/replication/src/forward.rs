@@ -43,14 +43,14 @@ const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 const WORK_WAIT: Duration = Duration::from_secs(600);
 /// The header that names the source of a copy.
 const COPY_HEADER: &str = "x-amz-copy-source";
-/// The most text that is kept of a response that is not the gateway's.
+/// The maximum number of bytes kept from an error response of the bulk port itself.
 const REASON_SIZE_MAX: usize = 300;
 /// The path prefix of forwarded requests.
 pub const FORWARD_PREFIX: &str = "/v1/s3";
 /// The client's address, and the TLS version of its connection.
 pub const CLIENT_HEADER: &str = "meridian-client";
 pub const CLIENT_TLS_HEADER: &str = "meridian-client-tls";
-/// Marks responses of the gateway there.
+/// Marks a response as coming from the remote S3 gateway, not from the bulk port itself.
 pub const RESPONDED_HEADER: &str = "meridian-answered";
 /// Headers that apply to one connection only.
 const HOP_HEADERS: [HeaderName; 4] = [CONNECTION, TE, TRANSFER_ENCODING, UPGRADE];
@@ -136,7 +136,7 @@ async fn connect(links: Vec<Arc<Link>>) -> Result<SendRequest<ForwardBody>, Stri
     Err(reason)
 }
 
-/// Waits for the head of the response, until nothing makes progress any more.
+/// Waits for the response header. Fails when the request has made no progress for too long.
 async fn responded<B>(
     response: impl Future<Output = hyper::Result<Response<B>>>,
     progress: &Progress,
@@ -175,7 +175,7 @@ fn prepared<B>(request: Request<B>, client: &ForwardedClient) -> Result<Request<
     let (mut parts, body) = request.into_parts();
     if let (false, Some(authority)) = (parts.headers.contains_key(HOST), parts.uri.authority()) {
         // HTTP/2 has the host in the URI, and it is signed.
-        let host = HeaderValue::from_str(authority.as_str()).map_err(|_| "its host is no text")?;
+        let host = HeaderValue::from_str(authority.as_str()).map_err(|_| "the request's host is invalid")?;
         parts.headers.insert(HOST, host);
     }
     let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
@@ -187,7 +187,7 @@ fn prepared<B>(request: Request<B>, client: &ForwardedClient) -> Result<Request<
     for (name, value) in said {
         parts.headers.remove(name); // not trusted when the client sets it
         if let Some(value) = value {
-            parts.headers.insert(name, HeaderValue::from_str(&value).map_err(|_| "its client has no name")?);
+            parts.headers.insert(name, HeaderValue::from_str(&value).map_err(|_| "invalid client header value")?);
         }
     }
     Ok(Request::from_parts(parts, body))

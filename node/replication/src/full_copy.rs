@@ -45,13 +45,14 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const COPIES_MAX: usize = 8;
 /// Rows that one command merges. They take some milliseconds, during which the partition applies nothing else.
 const ROWS_IN_COMMAND_MAX: usize = 512;
-/// Bytes of rows in a part: it grows while parts arrive, so that a slow link makes progress within the deadline.
+/// The limits on the size of a part. The size doubles after a success and halves after a failure, so that a slow link
+/// makes progress within the deadline.
 const PART_SIZE_MIN: usize = 64 << 10;
 const PART_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX;
 /// Deadline of a call that reads a part.
 const PART_DEADLINE: Duration = Duration::from_secs(30);
-/// Deadline of a call after which a member counts this datacenter as having nothing. The member contacts all of its
-/// nodes.
+/// Deadline of `count_as_empty`, which makes a member assume that this datacenter has no data. The member has to
+/// contact all of its nodes.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How far a datacenter has copied the state of the others. Field names are part of the API.
@@ -113,7 +114,7 @@ fn reason_from_wire(reason: u32) -> Option<CopyReason> {
 /// What the copies of a node share. None of this state is durable.
 #[derive(Default)]
 pub(crate) struct CopyState {
-    /// Partitions of which a log no longer reaches back to the cursor here, by the member that reported it.
+    /// Partitions whose cursor is older than the start of a member's log, each with that member.
     outdated: Mutex<BTreeMap<PartitionId, DatacenterId>>,
     wake: Notify,
     /// The members that count this datacenter as having nothing, since the copy that began at this time.
@@ -147,7 +148,7 @@ impl Inner {
     pub fn look_at_completeness(&self) {
         let is_incomplete = self.copy_row(PartitionId::CATALOG).is_some_and(|copy| copy.is_incomplete());
         if self.copies.is_incomplete.swap(is_incomplete, Ordering::Relaxed) != is_incomplete {
-            tracing::info!(is_incomplete, "whether this datacenter misses metadata");
+            tracing::info!(is_incomplete, "the completeness of this datacenter's metadata has changed");
         }
     }
 
@@ -163,7 +164,8 @@ impl Inner {
         // The catalog represents the datacenter, so it is marked first.
         let catalog = self.meta.start_copy(PartitionId::CATALOG, reason, began, false).await.map_err(failed)?;
         self.look_at_completeness();
-        // After an interrupted start the others join the copy that has begun.
+        // If an earlier start was interrupted, the other partitions use the reason and the start time that the catalog
+        // has stored.
         let (reason, began) = (catalog.reason, catalog.began);
         let partitions = self.meta.partitions().filter(|partition| !partition.is_catalog());
         let started = partitions.map(|partition| self.meta.start_copy(partition, reason, began, false));
@@ -192,7 +194,8 @@ impl Inner {
         let catalog = self.copy_row(PartitionId::CATALOG).filter(CopyRow::is_incomplete);
         let first = running.chain(&catalog).min_by_key(|row| (row.reason, row.began))?;
         let (reason, began) = (first.reason, first.began);
-        // Partitions that were away begin one by one; the partitions of a whole-datacenter copy share one start time.
+        // After a long absence, each partition has its own start time. In a copy of the whole datacenter, all share
+        // one.
         let of_copy = rows.iter().filter(|(_, row)| row.reason == reason && row.began >= began);
         let mut status = CopyStatus { reason: reason_to_wire(reason), began: began.raw(), ..CopyStatus::default() };
         let problems = self.copies.problems.lock();
@@ -261,8 +264,8 @@ impl Replication {
         !self.inner.is_incomplete()
     }
 
-    /// The datacenter that serves the requests of clients instead of this one, which has users and buckets but not all
-    /// objects yet.
+    /// The datacenter that serves this one's clients while this one has copied the users and buckets, but not all
+    /// objects.
     pub fn stand_in(&self) -> Option<DatacenterId> {
         let inner = &self.inner;
         if !inner.is_incomplete() || inner.copy_row(PartitionId::CATALOG)?.phase == CopyPhase::Rows {
@@ -332,7 +335,7 @@ async fn start_outdated(inner: &Inner, running: &BTreeMap<PartitionId, AbortHand
     if inner.is_new() && !inner.is_incomplete() {
         let reason = if inner.rebuild().is_some() { CopyReason::DisksLost } else { CopyReason::Joining };
         if let Err(error) = inner.start_copy(reason).await {
-            tracing::debug!(%error, "the copy of this new datacenter begins later");
+            tracing::debug!(%error, "can't start the full copy of this new datacenter; will retry");
         }
         return;
     }
@@ -348,7 +351,7 @@ async fn start_outdated(inner: &Inner, running: &BTreeMap<PartitionId, AbortHand
         let began = inner.clock.wall();
         match inner.meta.start_copy(partition, CopyReason::AwayTooLong, began, false).await {
             Ok(_) => tracing::warn!(%partition, "the logs do not reach back to a cursor; the partition is copied"),
-            Err(error) => tracing::debug!(%partition, %error, "a copy begins later"),
+            Err(error) => tracing::debug!(%partition, %error, "can't start the copy of a partition; will retry"),
         }
     }
 }
@@ -487,7 +490,7 @@ impl Copying {
         self.part_size = self.part_size.clamp(PART_SIZE_MIN, PART_SIZE_MAX);
         let reply = reply.map_err(|status| {
             source.not_served(self.partition);
-            format!("{} gives no copy: {}", source.peer.name, reason_of(&status))
+            format!("can't copy from {}: {}", source.peer.name, reason_of(&status))
         })?;
         link.responded();
         source.rate.spend(reply.rows.as_ref().map_or(0, |rows| rows.entries.len()));
@@ -511,7 +514,7 @@ impl Copying {
                 (_, None) => return Err("another copy of the partition has begun".to_owned()),
             }
         }
-        Ok(CopyEvent::Merged { view, stage: stage.ok_or("a part without an end")? })
+        Ok(CopyEvent::Merged { view, stage: stage.ok_or("the copied part has no end key")? })
     }
 
     async fn end_stage(&self, stage: &CopyStage) -> Result<CopyStage, String> {
@@ -568,7 +571,7 @@ impl Copying {
             };
             match self.inner.meta.apply_remote(self.partition, batch).await {
                 Ok(RemoteOutcome::Applied(_)) => {}
-                Ok(RemoteOutcome::Ignored(_)) => return Err("the own log has moved".to_owned()),
+                Ok(RemoteOutcome::Ignored(_)) => return Err("this datacenter's log has changed meanwhile".to_owned()),
                 Ok(RemoteOutcome::Rejected { reason, .. }) => return Err(reason),
                 Err(error) => return Err(error.to_string()),
             }
@@ -608,7 +611,8 @@ impl Copying {
         match Refusal::try_from(batch.refusal) {
             Ok(Refusal::None) => {
                 let batch = open_batch(source.id(), &batch)?;
-                // What was closed before counts too: peers refuse later entries that are stamped below it.
+                // A higher closed timestamp must be recovered too, because peers refuse new entries that are stamped
+                // below it.
                 let has_news = !batch.entries.is_empty() || batch.closed > head.closed;
                 Ok(if has_news { Kept::Entries(batch) } else { Kept::Nothing })
             }

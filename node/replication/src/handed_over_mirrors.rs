@@ -1,4 +1,4 @@
-//! Mirrors of datacenters that are gone, which another node of this datacenter is to hold.
+//! Moves the mirrors of lost and forgotten datacenters between the nodes of this datacenter.
 //!
 //! A node that takes over a mirror fetches it from its source. If the source is lost, the former holder may be the only
 //! node with all of the mirror's bytes. They are then copied from that node.
@@ -43,9 +43,9 @@ impl Inner {
         nodes.map(|node| length(node).ok_or(node)).try_fold(0, |longest, length| Ok(length?.max(longest)))
     }
 
-    /// The mirrors of lost and forgotten datacenters that this node has taken over and not committed as whole, with the
-    /// longest file of a former holder. A mirror waits until all former holders have reported, because any of them may
-    /// have more.
+    /// The mirrors of lost and forgotten datacenters that this node has taken over but not completed yet. Each is
+    /// returned with the longest file that a former holder has. A mirror waits until all former holders have reported,
+    /// because any of them may have more.
     fn handed_over(&self) -> Vec<(VolumeId, Option<FormerFile>)> {
         let own = self.config.local.node;
         let is_mine = |volume: &VolumeId| {
@@ -95,7 +95,7 @@ impl Inner {
                 from.bulk.get(&path, RANGE_BYTES_MAX, RANGE_DEADLINE).await.map_err(|error| error.to_string())?;
             let reached = self.volumes.mirror_append(volume, generation, have, bytes).await;
             if reached.map_err(|error| error.to_string())? <= have {
-                return Err(format!("it has no whole needle behind {have}"));
+                return Err(format!("the former holder sent no whole needle after offset {have}"));
             }
         }
     }
@@ -110,8 +110,8 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         }
         for (volume, former) in inner.handed_over() {
             match inner.complete_mirror(volume, former.as_ref()).await {
-                Ok(()) => tracing::info!(%volume, "a mirror of a datacenter that is gone has moved here"),
-                Err(reason) => tracing::warn!(%volume, reason, "a mirror of a datacenter that is gone moves later"),
+                Ok(()) => tracing::info!(%volume, "took over a mirror of a lost or forgotten datacenter"),
+                Err(reason) => tracing::warn!(%volume, reason, "can't take over a lost datacenter's mirror yet"),
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Derives the health of the links from their reports, and selects the one for the headline.
 //!
-//! Pure. Invariants: lag is judged by what is durable; the worst link decides, and the text names its direction.
+//! Pure. Invariants: the lag is that of W_data; the worst link decides, and the text names its direction.
 
 use std::collections::BTreeMap;
 

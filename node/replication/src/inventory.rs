@@ -261,7 +261,7 @@ impl Inner {
     pub(crate) fn mirrors_of(&self, owner: meridian_types::DatacenterId, volume: u32) -> MirrorsReply {
         let nodes: BTreeMap<NodeId, NodeRecord> =
             self.control.nodes().into_iter().map(|node| (node.id, node)).collect();
-        // A datacenter of one node assigns its mirrors to no node: they are on that node.
+        // A single-node datacenter records no assignment of mirrors. All mirrors are on its one node.
         let own = self.config.local.node;
         let given: BTreeMap<VolumeId, NodeId> = if self.siblings.is_empty() {
             let states = self.volumes.states();

@@ -76,7 +76,7 @@ impl Replication {
         }
         let mut leaving = Vec::new();
         if !request.dry_run && !request.cancel {
-            leaving = self.inner.nodes_that_write(row.id).await; // before the figures, which are final afterwards
+            leaving = self.inner.nodes_that_write(row.id).await; // first: the figures are final once writes end
         }
         self.leaving(name, row.id, leaving).await
     }
@@ -112,7 +112,7 @@ impl Replication {
         Ok(LeavingDatacenter { name: name.to_owned(), state, writes_left, bytes_left, mirrored_bytes, waits_for })
     }
 
-    /// Bytes that other datacenters have to store in this one, by their own reports.
+    /// The bytes that the other datacenters mirror to `datacenter`, according to their own reports.
     async fn mirrored_in(&self, datacenter: DatacenterId) -> u64 {
         let own = crate::report::own_report(&self.inner).await;
         let reports = self.inner.observed.cached.lock();

@@ -114,7 +114,7 @@ mod tests {
         let first = budget.reserve(60).await;
         assert_eq!(budget.in_use(), 60);
         let second = tokio::time::timeout(Duration::from_millis(20), budget.reserve(60)).await;
-        assert!(second.is_err(), "it waits");
+        assert!(second.is_err(), "the second reservation did not wait");
         drop(first);
         let all = budget.reserve(1000).await;
         assert_eq!(budget.in_use(), 100);

@@ -1,12 +1,12 @@
 //! Cuts the logs that are kept for datacenters that are away, once they are larger than `log.retain_bytes`.
 //!
 //! A member that returns later copies the partitions (`full_copy`). The tombstones that it is missing stay until it has
-//! them (trim-the-released). A member that responds but is slow prevents a cut, because it would be further behind
-//! after a copy. A member that is copying a partition needs the entries that follow the copied rows, or it would have
-//! to copy them again and again.
+//! them (trim-the-released). A log is not cut for a member that is slow but responds, because a full copy would leave
+//! it even further behind. A member that is copying a partition needs the entries that follow the copied rows, or it
+//! would have to copy them again and again.
 //!
 //! Invariant: a log is cut only while a member does not respond, and only up to what all other members have applied;
-//! each partition may keep an equal share.
+//! each partition may keep an equal share of `log.retain_bytes`.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::driver::Inner;
 use crate::reclaim::in_words;
 use crate::report::kept_log;
 
-/// From this level on every node understands the command.
+/// From this feature level on, every node understands the command that cuts a log.
 const CUT_LEVEL: FeatureLevel = FeatureLevel(2);
 /// A member that has not responded for this long is away.
 const AWAY_MS_MIN: u64 = 30_000;
@@ -47,7 +47,7 @@ impl LogCuts {
     }
 }
 
-/// The entries up to which a log of `count` entries and `bytes` is cut; `None` if it is within its share.
+/// The last entry to cut from a log that has `count` entries and a size of `bytes`; `None` if it is within its share.
 fn cut_through(head: &LogPosition, count: u64, bytes: u64, share: u64) -> Option<OriginCursor> {
     if bytes <= share || count < 2 {
         return None;
@@ -75,7 +75,8 @@ pub(crate) async fn cut(inner: &Inner, partition: PartitionId) -> Result<(), Str
             let (bytes, _) = kept_log(&view, &head).map_err(in_words)?;
             let count = (head.sequence.0 + 1).saturating_sub(oldest.0);
             let Some(through) = cut_through(&head, count, bytes, share) else { continue };
-            // The entry may have an earlier incarnation; none has a later stamp than the last one.
+            // The entry is not found if it belongs to an earlier incarnation. Then use the stamp of the last entry,
+            // which is an upper bound.
             let stamp_at = |at| queries::entry_stamp_at(&view, head.origin, at).map_err(in_words);
             let stamp = match stamp_at(through)? {
                 None => stamp_at(OriginCursor::from(head))?,
@@ -88,7 +89,7 @@ pub(crate) async fn cut(inner: &Inner, partition: PartitionId) -> Result<(), Str
         }
     }
     for (origin, through, bytes) in due {
-        tracing::warn!(%partition, %origin, bytes, share, "a log is cut; who is away will copy the metadata");
+        tracing::warn!(%partition, %origin, bytes, share, "a log is cut; absent members will need a full copy");
         for _ in 0..CUTS_IN_ROUND_MAX {
             if !inner.meta.cut_log(partition, origin, through).await.map_err(in_words)? {
                 break;

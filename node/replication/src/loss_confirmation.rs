@@ -25,7 +25,7 @@ impl Inner {
         (name, lost): (&str, DatacenterId),
         also_lost: &BTreeSet<DatacenterId>,
     ) -> Option<String> {
-        // A datacenter that was not called yet is not known to be lost.
+        // A datacenter that has not been called yet counts as responding.
         let responds = |id| self.sources.get(id).is_some_and(|source| !source.is_silent());
         if let Some(other) = also_lost.iter().find(|other| **other != lost && responds(**other)) {
             let other = self.sources.get(*other).map(|source| source.peer.name.to_string()).unwrap_or_default();
@@ -38,7 +38,7 @@ impl Inner {
             );
         }
         let siblings = self.siblings.iter().map(|sibling| async move {
-            // This node also decides for siblings that do not respond.
+            // A sibling that does not respond is assumed not to reach the datacenter either.
             let reaches = self.may_reach(sibling.client(), lost).await.unwrap_or(false);
             reaches.then(|| format!("it responds to node {}: its link to this node is down", sibling.name))
         });
@@ -65,13 +65,13 @@ impl Inner {
         silent.then(|| {
             let reason = replies.into_iter().find_map(Result::err).unwrap_or_default();
             format!(
-                "{other} has to confirm that it does not reach {name}, and does not respond: {reason}. Repeat the command \
-                 when {other} is back. If it is lost, too, name both: meridian dc forget {name} {other} --lost"
+                "{other} has to confirm that it does not reach {name}, and does not respond: {reason}. Repeat the \
+                 command when {other} is back. If it is lost, too, name both: meridian dc forget {name} {other} --lost"
             )
         })
     }
 
-    /// Whether a datacenter may respond to another node. That node reports which datacenters do not respond to it.
+    /// Asks another node whether it may still reach `datacenter`. True unless the node lists the datacenter as silent.
     async fn may_reach(
         &self,
         mut client: ReplicationClient<Channel>,

@@ -1,10 +1,10 @@
-//! The metadata lane: one task per source datacenter pulls the logs of all partitions that this node leads, in one long
-//! poll for all idle ones, and proposes the received batches to their raft groups.
+//! The metadata lane: one task per source datacenter pulls the logs of all partitions that this node leads, and
+//! proposes the received batches to their raft groups. All idle partitions share one long poll.
 //!
 //! One `replicator::Stream` per partition decides what to do and when; this shell performs its effects and feeds the
 //! completions back. It stores nothing: after a restart each stream starts at its committed cursor.
 //!
-//! Pulls are ahead of proposals: a stream requests what follows the entries that it has received
+//! Pulls are pipelined: a stream requests the next entries before the received ones are committed
 //! (`replicator::Stream`).
 //!
 //! While the source does not respond, its log is pulled from another member (`relay`), and the source gets a hello from
@@ -41,7 +41,7 @@ use crate::sources::{ClockOffset, LaneState, Source};
 /// How often this node checks which partitions it leads.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The pause after a hello without a response, and after one whose response shows that the source can't be used.
+/// The pause after a hello that gets no response, and after a hello that shows the source to be unusable.
 const HELLO_PAUSE: Duration = Duration::from_millis(500);
 const HELLO_PAUSE_REFUSED: Duration = Duration::from_secs(5);
 
@@ -119,7 +119,7 @@ struct MetadataLane {
     streams: BTreeMap<PartitionId, Stream>,
     /// Streams that need a pull and are not in one.
     wanted: BTreeMap<PartitionId, Cursor>,
-    /// The call that each stream's pull is in: a response to an older call is no longer for it.
+    /// The id of the call that carries each stream's pull. A stream ignores responses to older calls.
     calls: BTreeMap<PartitionId, u64>,
     last_call: u64,
     /// Calls in flight.
@@ -196,7 +196,7 @@ impl MetadataLane {
             }
             Greeting::Silent { reason } => (reason, HELLO_PAUSE),
             Greeting::Unusable { reason } => {
-                tracing::error!(source = %self.source.peer.name, reason, "a datacenter is not taken as a source");
+                tracing::error!(source = %self.source.peer.name, reason, "refusing to pull from a datacenter");
                 (reason, HELLO_PAUSE_REFUSED)
             }
         };
@@ -210,14 +210,15 @@ impl MetadataLane {
 
     fn follow_leadership(&mut self) {
         for partition in self.inner.meta.partitions() {
-            // A partition that is filled with copied rows pulls only the entries after those rows.
+            // A partition that is still receiving copied rows does not pull yet. It needs only the entries after those
+            // rows.
             let is_filled = self.inner.is_incomplete() && self.inner.delays_logs(partition);
             let leads = self.inner.meta.serving(partition) && !is_filled;
             let known = self.streams.get(&partition).is_some_and(|stream| *stream.state() != StreamState::Stopped);
             if leads && !known {
                 match self.inner.cursor(partition, self.source.id()) {
                     Ok(cursor) => self.step(partition, Event::Started { cursor }),
-                    Err(error) => tracing::error!(%partition, %error, "read a cursor"),
+                    Err(error) => tracing::error!(%partition, %error, "can't read a cursor"),
                 }
             } else if !leads && known {
                 self.step(partition, Event::LeadershipLost);
@@ -234,8 +235,8 @@ impl MetadataLane {
                 Effect::Pull { cursor } => {
                     self.wanted.insert(partition, cursor);
                 }
-                // New futures are polled first in the order in which they are pushed, and so the proposals are queued
-                // in that order.
+                // `FuturesUnordered` gives new futures their first poll in push order, so the proposals are queued in
+                // that order.
                 Effect::Propose { number, batch } => {
                     self.proposed_bytes += batch.size_bytes();
                     self.running.push(self.start_apply(partition, number, batch));
@@ -487,7 +488,7 @@ fn hello(inner: &Inner) -> HelloRequest {
 async fn check_hello(inner: &Inner, source: &Source, reply: &HelloReply) -> Result<(), String> {
     let id = fields::datacenter("datacenter", reply.datacenter).map_err(|error| error.to_string())?;
     if id != source.id() {
-        return Err(format!("it says that it is datacenter {id}, expected was {}", source.id()));
+        return Err(format!("it identifies itself as datacenter {id}, expected {}", source.id()));
     }
     if reply.partitions != u32::from(inner.meta.partition_count()) {
         let ours = inner.meta.partition_count();
@@ -501,8 +502,8 @@ async fn check_hello(inner: &Inner, source: &Source, reply: &HelloReply) -> Resu
         let incarnation = meridian_types::Incarnation(incarnation);
         inner.went_back.send_replace(Some(RememberedBoot { boot_counter, incarnation }));
         return Err(format!(
-            "it remembers boot {} of this node, which is at {}: our disk went back in time; writes are refused, restart \
-             this node",
+            "it remembers boot {} of this node, which is at {}: our disk went back in time; writes are refused, \
+             restart this node",
             reply.remembered_boot_counter, inner.config.boot_counter
         ));
     }

@@ -1,13 +1,14 @@
 //! Fetches one mirror up to the source's committed length, range by range; each needle is verified and durable before
-//! it counts. Then it waits at the source for the next append, so that new bytes need one transit and no round trip.
+//! it counts. Then it waits at the source for the next append, so that new bytes arrive after one network transit
+//! instead of a round trip.
 //!
 //! `blob_lane` decides which volumes are fetched.
 //!
 //! Invariants: one request per volume; the bytes of all requests of a link stay within its budget (`LinkBudget`); at
 //! most `mirror_waits_max` requests of a source wait for bytes that are not written yet; a range that repeatedly fails
 //! its checks is parked: listed, retried slowly, and W_data does not advance (ask-replicas-before-parking,
-//! closed-before-watermark). A restart loses the list but not the gap: a mirror is written in order, so it continues
-//! where it stopped, and is soon parked again.
+//! closed-before-watermark). A restart forgets which ranges are parked, but skips none: a mirror is written in order,
+//! so the fetch resumes at the same range and soon parks it again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,9 +31,9 @@ use crate::sources::{Link, Source};
 const RANGE_DEADLINE: Duration = Duration::from_secs(300);
 /// How long a request waits at the source for the next bytes; a cut link is noticed soon after.
 const WAIT: Duration = Duration::from_secs(4);
-/// The most bytes that one such request accepts. More than that is fetched as a range, now that it is known to exist.
+/// The maximum size of the response to a waiting request. Any further bytes are fetched as an ordinary range.
 const WAIT_BYTES: usize = 256 << 10;
-/// The number of responses without bytes after which a volume is left to the next report.
+/// After this many empty responses the fetch ends. A later volume list starts it again.
 const EMPTY_RESPONSES_MAX: u32 = 3;
 
 /// The target length of each mirror of a source; a running fetch sees it grow.
@@ -232,8 +233,8 @@ impl MirrorFetch {
             // Not even one whole needle: request the largest possible needle once. A short response means a slow link.
             let corrupt = received >= known;
             if received == 0 {
-                // The node does not know yet that they are committed: it is a secondary, used because the primary had
-                // not responded.
+                // The node does not know yet that the bytes are committed. It is a secondary, used because the primary
+                // did not respond.
                 self.unanswered.fetch_add(1, Ordering::Relaxed);
             }
             if !corrupt || length >= RANGE_BYTES_MAX {
@@ -306,7 +307,7 @@ mod tests {
         let at = |committed, sealed| Reached { committed, sealed };
         assert!(!targets.start(volume, 64, at(64, false)), "nothing to fetch");
         assert!(targets.start(volume, 64, at(100, false)));
-        assert!(!targets.start(volume, 64, at(200, false)), "one fetch a volume");
+        assert!(!targets.start(volume, 64, at(200, false)), "a second fetch of the volume was started");
         assert_eq!(targets.next(volume, 64, true), Next::Fetch { to: 200 });
         assert_eq!(targets.next(volume, 200, true), Next::Wait);
         targets.raise(volume, 300);

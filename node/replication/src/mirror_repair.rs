@@ -27,7 +27,7 @@ pub(crate) async fn repair_mirror(inner: &Inner, volume: VolumeId) {
         let is_in_part = |range: &&DamagedRange| part.contains(&range.offset);
         let ranges: Vec<&DamagedRange> = status.damaged.iter().filter(is_in_part).collect();
         if !repair_part(inner, (volume, generation), part.clone()).await && ranges.len() > 1 {
-            // Each copy may have other needles intact.
+            // Try each range by itself, because different copies may have different needles intact.
             for range in ranges {
                 repair_part(inner, (volume, generation), range.offset..range.offset + range.length).await;
             }
@@ -49,7 +49,8 @@ async fn repair_part(inner: &Inner, (volume, generation): (VolumeId, FileGenerat
         match repaired {
             Ok(()) => return true,
             Err(reason) => {
-                tracing::debug!(%volume, offset = part.start, from = %source.peer.name, reason, "a mirror is not repaired");
+                tracing::debug!(%volume, offset = part.start, from = %source.peer.name, reason,
+                    "a mirror is not repaired");
             }
         }
     }

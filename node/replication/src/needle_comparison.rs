@@ -27,13 +27,13 @@ use crate::verification::fid_prefix;
 
 /// A part that differs is divided into this many parts.
 const PARTS: u64 = 16;
-/// Most needles that one reply lists.
+/// The maximum number of needles in one reply.
 pub(crate) const NEEDLES_LISTED_MAX: usize = 4096;
 /// Deadline of one request: the source reads the index of the volume.
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Deletes that are under way arrive within this time.
 const DELETES_WAIT: Duration = Duration::from_secs(3);
-/// Most needles of one mirror that are listed as differences.
+/// The maximum number of needles of one mirror that are listed as differences.
 const DIFFERENCES_MAX: usize = 100;
 
 /// A mirror and the node that has the volume itself.

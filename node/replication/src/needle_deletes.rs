@@ -1,8 +1,8 @@
-//! Deletes a needle in the datacenter that owns its volume, for a client of this one. All other copies follow
-//! (`delete_sets`).
+//! Deletes a needle in the datacenter that owns its volume, on behalf of a client of this datacenter. All other copies
+//! follow (`delete_sets`).
 //!
-//! Invariant: the owner has deleted the needle only if each of its nodes has responded, because any of them may hold a
-//! replica.
+//! Invariant: a delete succeeds only if every node of the owning datacenter has responded, because any of them may hold
+//! a replica.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -9,7 +9,7 @@ use meridian_types::{BucketId, NeedleKey, PartitionId, VolumeId};
 
 use crate::driver::Inner;
 
-/// Most objects that are searched for at once.
+/// The maximum number of objects in one search.
 const OBJECTS_FOUND_MAX: usize = 1000;
 
 impl Inner {

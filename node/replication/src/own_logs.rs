@@ -48,7 +48,7 @@ pub struct KeptLog {
 #[derive(Debug)]
 pub struct KeptVolumes {
     pub mirrors: Vec<KeptVolume>,
-    /// It has all bytes written up to here.
+    /// The datacenter has all bytes that were written up to this time.
     pub complete_until: Timestamp,
 }
 
@@ -72,8 +72,8 @@ impl OwnLogs {
     }
 
     /// Fetches from a datacenter the entries after the ends of these logs, or a part of them if there are many. Logs in
-    /// which it has no further entries are left out. It serves the logs of this datacenter and its own logs; all of
-    /// `heads` are of one origin.
+    /// which it has no further entries are left out. All `heads` must have the same origin: either this datacenter or
+    /// the queried one.
     ///
     /// # Errors
     /// The reason why the datacenter did not respond for all of the logs.
@@ -163,7 +163,7 @@ impl OwnLogs {
 }
 
 /// The volumes of which `datacenter` has these mirrors. A mirror that was not created yet is left out, and so is a
-/// mirror on a node that is silent there and has reported nothing since the responding node started.
+/// mirror whose node is down and has not reported to the responding node since that node started.
 ///
 /// # Errors
 /// A running node there has not yet reported the headers of its mirrors.

@@ -22,7 +22,7 @@ pub struct ParkedVolume {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RetryRequest {
-    /// Only those of this datacenter's volumes.
+    /// Retry only the mirrors of the datacenter with this name.
     #[serde(default)]
     pub source: Option<String>,
 }

@@ -1,6 +1,7 @@
 //! The body of a response at the bulk port: bytes in memory, or a gateway's response that is still being sent.
 //!
-//! It is a type of its own to avoid a box around each body: every write waits for a response to a replica's append.
+//! An enum avoids boxing each body. This matters because the responses to replica appends are on the path of every
+//! write.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 const WINDOW_MS: u64 = 10_000;
 /// The most readings kept; each report adds one.
 const READINGS_MAX: usize = 64;
-/// Readings closer to the last one are skipped.
+/// A reading that follows the last one by less than this is skipped.
 const READING_INTERVAL_MS: u64 = 250;
 /// Seconds of a minute.
 const SLOTS: usize = 60;

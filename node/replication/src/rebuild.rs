@@ -1,4 +1,5 @@
-//! A datacenter that was founded again after all of its disks were lost gets back what other datacenters have of it.
+//! Rebuilds a datacenter that was founded again after it lost all of its disks, from the data that other datacenters
+//! hold.
 //!
 //! `full_copy` copies the rows and the end of the log. This module registers the volumes again, from the mirrors of all
 //! other datacenters, and reports what is missing until everything is restored. The nodes then fetch the bytes of their
@@ -29,7 +30,7 @@ use crate::sources::Source;
 /// How often the leader of the control group checks the rebuild.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A datacenter that gets back what it has lost. Field names are part of the API.
+/// The progress of a rebuild. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildProgress {
     /// When it was founded again, in milliseconds since the Unix epoch; 0 while it is not known whether that is
@@ -111,7 +112,7 @@ impl Inner {
         Some(format!("its disks were lost, and it does not know its volumes again yet (since {since})"))
     }
 
-    /// A node of another datacenter boots with an empty disk, and was known before. The data that its datacenter has
+    /// Called when a known node of another datacenter boots with an empty disk. The data that its datacenter has
     /// reported no longer exists, at least on that node. Until it reports again, it counts as having nothing, its own
     /// writes included.
     pub fn disk_lost(&self, peer: Peer) {
@@ -168,7 +169,7 @@ impl Inner {
     async fn rebuild_further(&self, stage: RebuildStage) -> Result<(), String> {
         match stage {
             RebuildStage::Volumes => {
-                // `node.toml` may not name all of them.
+                // `node.toml` may not name all current members.
                 let sources = self.sources.all();
                 let learned = join_all(sources.iter().map(|source| self.learn_members_from(source))).await;
                 let mut of_members = sources.iter().zip(learned).filter(|(source, _)| !self.is_given_up(source.id()));
@@ -187,7 +188,7 @@ impl Inner {
                     return Ok(());
                 }
                 self.control.advance_rebuild(RebuildStage::Complete).await.map_err(|error| error.to_string())?;
-                tracing::warn!("everything that other datacenters had of this one is back");
+                tracing::warn!("the rebuild of this datacenter is complete");
                 Ok(())
             }
             RebuildStage::Complete => Ok(()),
@@ -202,7 +203,7 @@ impl Inner {
         let reply = call(deadline, request, |request| async move { client.list_mirrors(request).await }).await;
         let name = &source.peer.name;
         let reply = reply.map_err(|status| {
-            format!("{name} has to say which volumes of this datacenter it has: {}; start it", reason_of(&status))
+            format!("{name} must list its mirrors of this datacenter's volumes: {}; start it", reason_of(&status))
         })?;
         if let Some(silent) = reply.mirrors.iter().find(|copy| !copy.live && !copy.absent) {
             return Err(format!(
@@ -214,7 +215,7 @@ impl Inner {
     }
 }
 
-/// An empty report that substitutes for that of a datacenter that has lost a disk and does not respond.
+/// A placeholder report for a datacenter that has lost a disk and does not respond.
 fn lost_report() -> StatusReply {
     StatusReply { rebuild: Some(RebuildMessage::default()), ..StatusReply::default() }
 }

@@ -1,7 +1,8 @@
 //! Caches a value that is expensive to compute, for readers that accept a slightly old one.
 //!
-//! It reads no clock; the monotonic time is passed in. Invariant: no reader gets a value older than it accepts. Readers
-//! that find none at the same time each compute one: a thread that waited for another would block its other tasks.
+//! It reads no clock; the monotonic time is passed in. Invariant: no reader gets a value older than it accepts.
+//! Concurrent readers that find no usable value each compute their own, because waiting for another reader would block
+//! the thread's other tasks.
 
 use std::sync::Arc;
 
@@ -45,6 +46,6 @@ mod tests {
         };
         assert_eq!((get(1_000, 5_000), get(1_000, 5_000), get(5_999, 5_000)), (1, 1, 1));
         assert_eq!((get(6_000, 5_000), get(6_001, 5_000)), (2, 2));
-        assert_eq!((get(6_001, 0), get(6_002, 5_000)), (3, 3), "who wants a new one serves the others");
+        assert_eq!((get(6_001, 0), get(6_002, 5_000)), (3, 3), "a forced refresh must update the cache");
     }
 }

@@ -75,9 +75,10 @@ pub(crate) struct KnownVolumes {
 }
 
 impl KnownVolumes {
-    /// Stores a list from the source itself or from a relay. Lists of older releases do not say where a volume is to be
-    /// stored, and can't be relayed. A list that contains a volume of unknown state does not close the registry.
-    /// Without that volume, W_data at this relay's destinations would be too high (closed-before-watermark).
+    /// Stores a list from the source itself or from a relay. Lists from older releases do not say where a volume is to
+    /// be stored, and can't be relayed. A list that contains a volume of unknown state does not advance
+    /// `registry_closed`. The relayed list would omit that volume, and W_data at this relay's destinations would be too
+    /// high (closed-before-watermark).
     pub fn take(&mut self, reply: &VolumesReply) {
         let (repeatable, other): (Vec<_>, Vec<_>) =
             reply.volumes.iter().filter(|info| !info.unreported).partition(|info| !info.stored_in.is_empty());
@@ -116,7 +117,7 @@ impl Inner {
         }
     }
 
-    /// Whether the relay of a source waits for this datacenter in turn: then neither of the two reaches the source.
+    /// Whether this datacenter and its relay use each other as the relay for a source. Then neither reaches the source.
     pub(crate) fn relays_nothing(&self, source: &Source) -> bool {
         let Some(relay) = source.facts.lock().through else { return false };
         let (from, own) = (u32::from(source.id().get()), u32::from(self.own().get()));
@@ -162,7 +163,7 @@ impl Inner {
                 (known.registry_closed, known.volumes.clone())
             }
         };
-        // After a restart the mirrors are here before their origin has listed them, or although it never will.
+        // Also list the local mirrors that the origin has not listed since this node started. A lost origin never will.
         for (volume, node) in self.mirrors_held(origin.id()) {
             let unreported = || {
                 let (code, generation, epoch) = self.header_at(node, volume).unwrap_or_default();
@@ -198,7 +199,7 @@ impl Inner {
 
     /// The mirrors of a datacenter's volumes here, with the nodes that have them.
     pub(crate) fn mirrors_held(&self, owner: DatacenterId) -> Vec<(VolumeId, NodeId)> {
-        // A datacenter of one node assigns its mirrors to no node: they are on that node.
+        // A single-node datacenter records no assignment of mirrors. All mirrors are on its one node.
         let held: Vec<(VolumeId, NodeId)> = if self.siblings.is_empty() {
             let states = self.volumes.states();
             let mirrors = states.iter().filter(|state| state.mirror);

@@ -40,8 +40,8 @@ const FETCH_DEADLINE: Duration = Duration::from_secs(20);
 /// How long to wait for one holder before the next one is queried as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
-/// How long a read waits for a followed mirror before it requests the bytes itself: they usually left their source
-/// before the row that names them.
+/// How long a read waits for the blob lane before it requests the bytes itself. The bytes usually leave the source
+/// before the row that refers to them.
 const MIRROR_HEAD_START: Duration = Duration::from_millis(10);
 
 #[async_trait]
@@ -172,8 +172,8 @@ impl Replication {
         self.query_holders(fid, &path, length, &|bytes| bytes.len() == length).await
     }
 
-    /// Queries the possible holders of the needle in order, and the next one in parallel when one is slow, for at most
-    /// `limit` bytes.
+    /// Requests at most `limit` bytes from the possible holders of the needle, in order. When a holder is slow, the
+    /// next one is queried in parallel.
     async fn query_holders(
         &self,
         fid: Fid,

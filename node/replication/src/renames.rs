@@ -1,6 +1,6 @@
-//! Completes renames of which this datacenter has the new name, but not the removal of the old one. This happens when
-//! the datacenter that made them has lost the end of a log (`meridian_index`, `old_names`). Also undoes the renames of
-//! a forgotten datacenter of which only the removal is here.
+//! Completes half-replicated renames, where this datacenter has the new name but not the removal of the old one. This
+//! happens when the datacenter that made them has lost the end of a log (`meridian_index`, `old_names`). Also undoes a
+//! forgotten datacenter's rename if only the removal of the old name has arrived.
 //!
 //! Every rename is checked, in every datacenter, by the leader of the partition with its new name. Usually the old name
 //! is removed already, and only the row of the rename is dropped.
@@ -40,7 +40,7 @@ impl Replication {
             }
             for partition in inner.meta.partitions().filter(|one| !one.is_catalog() && inner.meta.serving(*one)) {
                 if let Err(reason) = inner.complete_settled_renames(partition).await {
-                    tracing::debug!(%partition, reason, "renames are checked in the next round");
+                    tracing::debug!(%partition, reason, "can't complete renames; will retry");
                 }
             }
         }
@@ -77,8 +77,8 @@ impl Inner {
         for partition in partitions() {
             let view = self.meta.read(partition).await.map_err(in_words)?;
             known_through = known_through.min(queries::cursor(&view, lost).map_err(in_words)?.applied_through);
-            // Process the renames of all datacenters. A key must not fall back to a version that another lost one has
-            // renamed.
+            // Process the renames of all datacenters. A key must not fall back to a version that another lost
+            // datacenter has renamed.
             for origin in self.origins(&view)? {
                 let mut after = Timestamp::ZERO;
                 loop {
@@ -131,8 +131,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes the old names that are left of renames up to `left`. Returns the renames whose old names were all
-    /// removed at or below `settled`.
+    /// Removes the remaining old names of the renames stamped at or below `left`. Returns the renames whose old names
+    /// were all removed at or below `settled`.
     async fn remove_old_names(
         &self,
         renames: &[OpenRename],

@@ -1,8 +1,8 @@
 //! A datacenter's own report, from which the status screen shows its row and the links towards it.
 //!
-//! Invariants: W_meta and W_data are the last committed ones (status-from-destination), and what counts as complete
-//! here is what they cover; heads and bytes of the own log and volumes are what has been acknowledged. Nothing here
-//! waits.
+//! Invariants: W_meta and W_data are the last committed ones (status-from-destination), and only data that they cover
+//! counts as complete; the heads of this datacenter's logs and the bytes of its volumes cover what it has acknowledged.
+//! Nothing here waits.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -32,7 +32,7 @@ use crate::rebuild::add_rebuild_status;
 use crate::recent::Recent;
 use crate::sources::{LaneState, Source, SourceFacts};
 
-/// The age limit for conflicts of the last day, by the loser's stamp.
+/// A conflict counts as one of the last day if its loser's stamp is at most this old.
 const CONFLICTS_AGE_MS: u64 = 24 * 60 * 60 * 1000;
 /// The most conflicts of one partition that are counted; larger numbers are shown as this one.
 const CONFLICTS_COUNTED_MAX: usize = 10_000;
@@ -64,7 +64,7 @@ impl Observed {
         if served { ok } else { failed }.add(now_ms);
     }
 
-    /// Successful and failed ones since the start.
+    /// The numbers of successful and failed proxied reads since the start.
     pub fn proxied_totals(&self) -> (u64, u64) {
         let (ok, failed) = &*self.proxied.lock();
         (ok.total(), failed.total())
@@ -72,7 +72,7 @@ impl Observed {
 }
 
 impl Replication {
-    /// Sets the source of the number of live nodes for status; until then all registered nodes count as live.
+    /// Sets the function that counts live nodes for the status screen; until then all registered nodes count as live.
     pub fn count_live_nodes(&self, live_nodes: LiveNodes) {
         let _ = self.inner.observed.live_nodes.set(live_nodes);
     }
@@ -118,7 +118,8 @@ pub(crate) async fn own_report(inner: &Inner) -> StatusReply {
     for (node, reply) in join_all(asked).await {
         match reply {
             Ok(other) => add_report(&mut report, other),
-            // Even while the node does not respond, other datacenters are still missing bytes of its volumes.
+            // Count the volumes of a node that does not respond, because other datacenters may still be missing their
+            // bytes.
             Err(_) => {
                 add_bytes(&mut report, volumes_of(inner, node));
             }
@@ -382,7 +383,7 @@ fn source_status(inner: &Inner, source: &Source, committed: &[WatermarkReport]) 
         .map(|(partition, head)| head.saturating_sub(applied.get(partition).copied().unwrap_or(0)))
         .sum();
     let (state, reason) = match link_state(&facts, pending_entries) {
-        // Its clock may prevent it from issuing any stamps, in which case no stream of it is held.
+        // A source with a wrong clock may issue no stamps at all. Then no stream is held, so check the offset too.
         (LinkState::Ok | LinkState::CatchingUp, _) if inner.clock.is_too_far_ahead(clock_offset_ms) => {
             (LinkState::ClockSkewed, format!("its clock is {clock_offset_ms} ms ahead"))
         }

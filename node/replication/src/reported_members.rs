@@ -4,8 +4,8 @@
 //! was written, some may have been forgotten and others added. The catalogs of the other datacenters record this, and
 //! each is read before a partition is copied.
 //!
-//! Invariants: a datacenter that any member has given up is neither copied from nor waited for; no copy begins before
-//! every member that is known to another one is connected here (silent-member-counts-zero).
+//! Invariants: a datacenter that any member has given up is neither copied from nor waited for; no copy begins until
+//! this node is connected to every member that another datacenter has named (silent-member-counts-zero).
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ impl Inner {
     /// It does not respond, or names a member that is not connected here yet.
     pub async fn learn_members_from(&self, source: &Source) -> Result<(), String> {
         let rows = self.rows_at(source).await;
-        let rows = rows.map_err(|reason| format!("{} does not say who the members are: {reason}", source.peer.name))?;
+        let rows = rows.map_err(|reason| format!("can't get the member list from {}: {reason}", source.peer.name))?;
         self.reported_members.take(&rows);
         let is_connected = |id| id == self.own() || self.sources.contains(id);
         match self.reported_members.unconnected(is_connected) {

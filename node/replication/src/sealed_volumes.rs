@@ -1,5 +1,5 @@
-//! The sealed volumes of a source datacenter, which it lists only when they have changed: there may be very many, and a
-//! long poll returns several times a second.
+//! Tracks the sealed volumes of a source datacenter. The source lists them only when they have changed, because there
+//! may be very many, and a long poll returns several times a second.
 //!
 //! This module also tracks which of their mirrors on this node are not complete yet, and commits each mirror that
 //! becomes complete. Such a mirror is not moved when this node goes silent.
@@ -29,7 +29,7 @@ pub(crate) struct SealedVolumes {
 }
 
 impl SealedVolumes {
-    /// The token for the source: 0 requests the whole list.
+    /// The token to send to the source. 0 requests the whole list.
     pub(crate) fn known(&self, inner: &Inner, source: &Source) -> u64 {
         let Some((token, at, held)) = self.listed else { return 0 };
         // A full list is needed to find a mirror that was assigned to this node or moved away.
@@ -63,7 +63,7 @@ impl SealedVolumes {
         let whole: Vec<VolumeId> = self.growing.iter().filter_map(is_whole).collect();
         match inner.control.complete_mirrors(&whole).await {
             Ok(()) => self.growing.retain(|volume, _| !whole.contains(volume)),
-            Err(error) => tracing::debug!(%error, "the next report says again which mirrors are whole"),
+            Err(error) => tracing::debug!(%error, "can't commit that mirrors are complete; will retry"),
         }
     }
 }

@@ -39,16 +39,16 @@ use crate::{ConflictQuery, ReplicationError, copy_source, drill, explain, forget
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The longest wait for a watermark.
 const AWAIT_MAX: Duration = Duration::from_secs(100);
-/// A waiting datacenter gets its response as soon as there is news, but not sooner than this after its last one: a
-/// commit every millisecond must not cost an exchange each. On a link with a longer round trip this never delays
-/// anything.
+/// The minimum time between two responses to a waiting datacenter. It batches commits that follow each other quickly,
+/// so that they do not cost one exchange each. On a link with a longer round trip this never delays anything.
 const PULL_INTERVAL_MIN: Duration = Duration::from_millis(4);
-/// How long a list of volumes waits for more news: waiting range requests follow the bytes themselves.
+/// How long a volume list waits for further changes before it is sent. This does not delay the bytes, which waiting
+/// range requests deliver.
 const LIST_LINGER: Duration = Duration::from_millis(20);
-/// Most cursors in one pull: every partition and the catalog.
+/// The maximum number of cursors in one pull: one for each partition and one for the catalog.
 const CURSORS_MAX: usize = meridian_types::limits::PARTITIONS_MAX as usize + 1;
 
-/// The service over a driver that may start later: the port serves raft before replication starts.
+/// The gRPC service. Its driver is set later, because the port has to serve raft before replication starts.
 #[derive(Clone)]
 pub struct ReplicationService {
     local: LocalNode,
@@ -65,7 +65,7 @@ pub struct BootKnowledge {
     pub remembered: Option<RememberedBoot>,
     /// The last incarnation that any node of its datacenter has named, if that is another datacenter.
     pub incarnation: Incarnation,
-    /// Whether this disk can hold a record of any boot.
+    /// Whether this node's disk is unused. An unused disk remembers no boots.
     pub disk: DiskState,
     /// The cluster map of that node's datacenter.
     pub map: Option<DatacenterMap>,
@@ -189,7 +189,8 @@ impl ReplicationRpc for ReplicationService {
         if peer.datacenter == inner.own() || !inner.sources.contains(peer.datacenter) {
             return Err(Status::failed_precondition(format!("datacenter {} is no other member here", peer.datacenter)));
         }
-        // A refused counter still gets a response: the caller must learn that its disks went back (rollback-detected).
+        // Respond even if the boot counter is refused: the caller must learn that its disks went back
+        // (rollback-detected).
         let record = PeerRecord {
             datacenter: peer.datacenter,
             node: peer.node,
@@ -276,7 +277,7 @@ impl ReplicationRpc for ReplicationService {
                 () = inner.stopping() => return Err(stopping()),
             };
             match woken {
-                // A group commit every millisecond must not cost a list each.
+                // Wait a little, so that frequent group commits do not cost one list each.
                 Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
                 Ok(Err(_)) => return Err(stopping()),
                 Err(_) => break,
@@ -504,7 +505,7 @@ impl ReplicationRpc for ReplicationService {
         let (inner, peer) = self.inner(&shown, request.caller.as_ref())?;
         let member = fields::datacenter("datacenter", request.datacenter)?;
         if peer.datacenter != member && peer.datacenter != inner.own() {
-            return Err(Status::permission_denied("a datacenter says this only of itself"));
+            return Err(Status::permission_denied("a datacenter can declare only itself empty"));
         }
         copy_source::count_as_empty(inner, member, request.node_only).await?;
         Ok(Response::new(CountAsEmptyReply {}))
@@ -574,7 +575,8 @@ pub(crate) async fn await_watermark(
         .get(source)
         .ok_or_else(|| Status::invalid_argument(format!("datacenter {source} is no other member here")))?;
     let until = Instant::now() + timeout;
-    // With several nodes the reports of all count, and those change with control.
+    // With several nodes the watermarks come from the reports that the control group commits, so watch the control
+    // group too.
     let (mut moved, mut committed) = (source.moved(), inner.control.changed());
     loop {
         moved.borrow_and_update();
@@ -598,9 +600,9 @@ pub(crate) async fn await_watermark(
     }
 }
 
-/// Whether any of the requested partitions has entries that the caller is missing. `seen` holds how far each had
-/// applied when it had no news: a partition is checked again only when that has changed, so that commits in one
-/// partition don't cause a check of all.
+/// Whether any of the requested partitions has entries that the caller is missing. `seen` holds the applied index at
+/// which each partition last had no news. A partition is checked again only when its index has changed, so that commits
+/// in one partition don't cause a check of all.
 fn has_news(inner: &Inner, request: &PullLogsRequest, seen: &mut BTreeMap<u32, u64>) -> Result<bool, Status> {
     for cursor in &request.cursors {
         let partition = fields::partition("partition", cursor.partition)?;

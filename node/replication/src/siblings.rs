@@ -60,8 +60,8 @@ pub struct Sibling {
     channel: Channel,
     /// The files on that node, once it has reported them.
     volumes: Mutex<Option<Volumes>>,
-    /// Its wall clock. A delayed response, as from a frozen process, makes it look behind: the best of several readings
-    /// counts.
+    /// Its wall clock. A delayed response, as from a frozen process, makes it look behind: the greatest of several
+    /// readings is used.
     clock: Mutex<ClockOffset>,
     /// The last request got no response: reads try other nodes first. The next response that `follow` receives clears
     /// it.
@@ -253,7 +253,7 @@ pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
                 }
                 Err(reason) => reason,
             };
-        tracing::debug!(node = %sibling.name, reason, "a node of this datacenter does not say what it has");
+        tracing::debug!(node = %sibling.name, reason, "can't list the volumes of a node of this datacenter");
         sibling.failed();
         *sibling.clock.lock() = ClockOffset::default(); // its clock may be set before it returns
         (known_version, sealed_known) = (0, 0); // versions of an earlier start of the node are meaningless

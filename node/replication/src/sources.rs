@@ -64,7 +64,8 @@ pub struct Source {
     nodes: RwLock<Arc<SourceNodes>>,
     dialing: Dialing,
     preferred: AtomicUsize,
-    /// How many nodes in turn did not serve a partition: its replicas have moved.
+    /// For each partition, the number of pulls that were refused because its replicas have moved. It selects the next
+    /// node to try.
     refusals: Mutex<BTreeMap<PartitionId, usize>>,
     pub facts: Mutex<SourceFacts>,
     pub budget: LinkBudget,
@@ -132,7 +133,8 @@ pub struct SourceFacts {
     /// Volumes whose next range could not be fetched, with the reason; listed and retried
     /// (ask-replicas-before-parking).
     pub parked: BTreeMap<VolumeId, String>,
-    /// The offset from which a fetch has parked a mirror: the next fetch may be another task.
+    /// The offset from which a fetch has parked a mirror. It is kept here because the next fetch may run in another
+    /// task.
     pub parked_from: BTreeMap<VolumeId, u64>,
     /// The damaged ranges of mirrors here, which are parked.
     pub damaged: BTreeMap<VolumeId, Vec<Range<u64>>>,
@@ -194,7 +196,7 @@ impl SourceFacts {
 /// hidden by earlier readings.
 ///
 /// A response's transit makes the source look behind and never ahead, so the greatest reading of the last minute is the
-/// best: on a slow link the others would hide lag.
+/// most accurate. On a slow link, smaller readings would hide lag.
 #[derive(Debug, Default)]
 pub struct ClockOffset {
     /// The time of each reading, and how far the source's wall clock was ahead of our monotonic one, in milliseconds.
@@ -306,7 +308,7 @@ impl Source {
         self.nodes().links.iter().find(|link| link.node == node).map(|link| link.peer.name.to_string())
     }
 
-    /// Why a call to one of its nodes failed. A node calls itself `this node`, which is unclear in a status.
+    /// Why a call to one of its nodes failed. Replaces `this node` in the remote node's message with that node's name.
     pub fn reason_of(&self, node: NodeId, status: &tonic::Status) -> String {
         let reason = crate::error::reason_of(status);
         self.node_name(node).map_or_else(|| reason.clone(), |name| reason.replace("this node", &name))
@@ -401,7 +403,7 @@ impl Source {
         self.choice.lock().origin_responded();
     }
 
-    /// Whether the datacenter itself responds to the call that every node always has in flight.
+    /// Whether the datacenter itself responds to the blob lane's long poll, which every node always has in flight.
     pub fn responds(&self) -> bool {
         !self.choice.lock().is_silent() && self.facts.lock().blob_lane == LaneState::Answered
     }

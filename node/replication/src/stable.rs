@@ -1,6 +1,6 @@
 //! Stable times in a node: requests every other member's committed report, computes what all have (`StableView`), and
-//! commits it in the partitions that this node leads. There it releases tombstones and the data that rows keep to
-//! detect concurrency (reclaim-after-all-members, concurrency-without-clocks).
+//! commits it in the partitions that this node leads. The commit releases tombstones, and the data that rows keep to
+//! detect concurrent writes (reclaim-after-all-members, concurrency-without-clocks).
 //!
 //! The result is durable only in the partitions; the reports are requested again after a start. Invariants: an
 //! unreachable member counts with its last report, which is a lower bound; one that never reported counts as zero
@@ -84,8 +84,8 @@ async fn follow_members(inner: &Inner) {
     });
     let replies = join_all(asked).await;
     let own = member_report(inner.own(), &recent_report(inner, u64::from(REPORT_AGE_MS_MAX)));
-    // Read after the reports. A datacenter whose joining is committed here from now on copies what these reports
-    // contain. So nothing is released that it has not received (silent-member-counts-zero).
+    // Read the list of datacenters after the reports. A datacenter that joins after this read gets everything that the
+    // reports cover in its full copy. So nothing is released that it has not received (silent-member-counts-zero).
     let known = match inner.meta.read(PartitionId::CATALOG).await.map(|view| queries::datacenters(&view)) {
         Ok(Ok(rows)) => rows,
         Ok(Err(error)) => return tracing::error!(%error, "the datacenters can't be read; nothing is released"),
@@ -127,7 +127,7 @@ async fn commit(inner: &Inner, partition: PartitionId, times: StableTimes) {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => {
-                tracing::error!(%partition, %error, "what is to be released can't be read");
+                tracing::error!(%partition, %error, "can't check whether anything is due for release");
                 return;
             }
         }

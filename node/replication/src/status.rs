@@ -1,11 +1,11 @@
 //! The status of replication: how far each datacenter is behind each other one, from every datacenter's own committed
 //! report. It is the same from every region. A datacenter that does not respond in time is shown with its last report,
-//! marked stale: as slow while it responds to the other calls of its link, otherwise as unreachable.
+//! marked stale. It is called slow if it still responds to other calls, and unreachable otherwise.
 //!
 //! `report` creates a datacenter's report, `exposure` computes what would be lost with one, and `verdict` chooses the
-//! text. Invariants: a cell is the destination's own report, with its age; the source never counts more
-//! (status-from-destination). Lag is measured at the time of the request against the source's clock as this node knows
-//! it.
+//! text. Invariants: a cell is the destination's own report, with its age; the source never assumes more than the
+//! destination has reported (status-from-destination). Lag is measured at the time of the request against the source's
+//! clock as this node knows it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +68,8 @@ pub struct DatacenterStatus {
     pub nodes_registered: u32,
     /// Its clock minus that of the responding datacenter, in milliseconds.
     pub clock_offset_ms: Option<i64>,
-    /// `ok`, `warn` from half of the tolerated difference on, `clock` above it, `unknown` while it is unreachable.
+    /// `ok`, `warn` above half of the tolerated clock offset, `clock` above the tolerated offset, `unknown` while it is
+    /// unreachable.
     #[serde(default)]
     pub clock_state: LagState,
     /// The replication log that it keeps: bytes, estimated from some of its entries, and the age of its oldest one.
@@ -209,8 +210,7 @@ enum Reachability {
 }
 
 impl Reachability {
-    /// `responds`: the datacenter responds to the call that every node always has in flight, so that a cut shows there
-    /// within seconds.
+    /// `responds`: the datacenter responds to the blob lane's long poll, which reveals a cut link within seconds.
     fn of(has_response: bool, responds: bool) -> Self {
         match (has_response, responds) {
             (true, _) => Reachability::InTime,
@@ -476,7 +476,7 @@ impl Replication {
             return None;
         }
         let exposed = exposed(id, &own.reply, &others);
-        // What a destination knows to be missing may be newer than an old report.
+        // If the source's report is stale, the destination may know of more missing bytes than that report shows.
         let pending = |to: DatacenterId| {
             let sources = others.get(&to).into_iter().flat_map(|reply| &reply.sources);
             let known = sources.filter(|source| own.is_stale() && source.source == u32::from(id.get()));

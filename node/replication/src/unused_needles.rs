@@ -1,5 +1,6 @@
 //! Finds and deletes the needles of failed writes: bytes that are durable in volumes of this datacenter, and that no
-//! row will ever name, because the client or a node failed before the object was committed. Also deletes expired blobs.
+//! row will ever refer to, because the client or a node failed before the object was committed. Also deletes expired
+//! blobs.
 //!
 //! The leader of each partition raises its *horizon*: from then on `apply` refuses new references to needles stamped at
 //! or below it. Each node then searches the volumes that it leads. A needle that is older than the horizons of all
@@ -7,7 +8,8 @@
 //! recognised by their head.
 //!
 //! No index leads from a needle to its row, so a search reads the object rows of all partitions. It covers only volumes
-//! that may contain such needles (`Replicas::with_unknown_writes`): without failures, one search follows each start.
+//! that may contain such needles (`Replicas::with_unknown_writes`): if no write fails, there is only one search after
+//! each start of the node.
 //!
 //! Invariants: a partition's horizon is read from the same view as its references; only the datacenter that owns a
 //! volume decides, and all copies apply its deletes (`delete_sets`); a datacenter whose disks went back in time deletes
@@ -27,11 +29,12 @@ use tokio::time::Instant;
 use crate::driver::Replication;
 use crate::reclaim::{RECLAIM_LEVEL, in_words};
 
-/// The number of searches within the longest allowed duration of a write. The interval is clamped to the limits below.
+/// The number of searches per `write_max`, the longest allowed duration of a write. The interval is clamped to the
+/// limits below.
 const SEARCHES_IN_WRITE: u32 = 4;
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3600);
-/// The shortest limit for a write: far above the differences of clocks.
+/// The lower bound of `write_max`. It is far above the offsets between clocks.
 const WRITE_MIN: Duration = Duration::from_secs(5);
 /// Needles of the volumes that are searched in one scan of all rows; each takes eight bytes of memory.
 const NEEDLES_IN_PASS_MAX: u64 = 8 << 20;
@@ -57,7 +60,7 @@ struct Search {
     replicas: Replicas,
     write_max: Duration,
     searched: BTreeMap<VolumeId, Searched>,
-    /// Where unused needles may be: the offsets before which to search.
+    /// For each volume that may have unused needles, the offset up to which it must be searched.
     unsearched: BTreeMap<VolumeId, u64>,
     /// The volumes that had unknown writes in the last round. Such a write may have appended its bytes after that
     /// round.
@@ -88,7 +91,7 @@ impl Replication {
             }
             search.raise_horizons().await;
             if let Err(reason) = search.run().await {
-                tracing::debug!(reason, "the search for needles of failed writes goes on later");
+                tracing::debug!(reason, "can't search for needles of failed writes; will retry");
             }
         }
     }
@@ -101,7 +104,8 @@ impl Search {
         for partition in meta.partitions().filter(|partition| !partition.is_catalog() && meta.serving(*partition)) {
             let raised = async {
                 let view = meta.local_view(partition).map_err(in_words)?;
-                // A committed time: a clock that is far ahead must not refuse the writes of a whole partition.
+                // Use the committed closed timestamp, not the local clock. A clock that is far ahead would raise the
+                // horizon so high that the partition refused all writes.
                 let closed = queries::state(&view).map_err(in_words)?.closed;
                 let write_max_ms = u64::try_from(self.write_max.as_millis()).unwrap_or(u64::MAX);
                 let oldest = Timestamp::from_unix_ms(closed.unix_ms().saturating_sub(write_max_ms));
@@ -110,7 +114,7 @@ impl Search {
                 if to > now { meta.raise_horizon(partition, to).await.map_err(in_words) } else { Ok(()) }
             };
             if let Err(reason) = raised.await {
-                tracing::debug!(%partition, reason, "a horizon is raised later");
+                tracing::debug!(%partition, reason, "can't raise the horizon; will retry");
             }
         }
     }
@@ -133,7 +137,7 @@ impl Search {
             for volume in volumes {
                 let known = used.remove(&volume).unwrap_or_default();
                 if let Err(reason) = self.search(volume, horizon, known).await {
-                    tracing::debug!(%volume, reason, "a volume is searched for needles of failed writes later");
+                    tracing::debug!(%volume, reason, "can't search a volume for unused needles; will retry");
                 }
             }
         }
@@ -178,7 +182,7 @@ impl Search {
         let mut used: Used = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
         for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
             let view = match meta.local_view(partition) {
-                Ok(view) => ReadView::Here(view), // it may be old: then its horizon is, too
+                Ok(view) => ReadView::Here(view), // a stale view is safe: its horizon is equally old
                 Err(_) => meta.read(partition).await.map_err(in_words)?,
             };
             let read = tokio::task::spawn_blocking(move || used_in(partition, &view, used));

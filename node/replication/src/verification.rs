@@ -1,4 +1,4 @@
-//! The operator's listing and requests for verification, in which each node periodically rereads its volumes
+//! Lets an operator start a verification and list its results. Each node also verifies its volumes periodically
 //! (`verify_worker`).
 //!
 //! Invariants: each node reports what is on its own disks; damage that no copy could repair is listed until it is
@@ -22,11 +22,11 @@ use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 
-/// Most damaged ranges that one node lists.
+/// The maximum number of damaged ranges that a node lists.
 const DAMAGE_LISTED_MAX: usize = 1000;
-/// Most repaired ranges that one node remembers.
+/// The maximum number of repaired ranges that a node remembers.
 const REPAIRED_LISTED_MAX: usize = 100;
-/// Most verifications that an operator has requested and that are remembered.
+/// The maximum number of requested verifications that a node remembers.
 const RUNS_MAX: usize = 64;
 
 /// The verification of one datacenter's disks. Field names are part of the API.
@@ -105,7 +105,7 @@ pub struct VerificationRun {
     pub ended: bool,
 }
 
-/// The volume to verify now; all if there is none.
+/// The volume to verify now. `None`: all volumes.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VerifyRequest {

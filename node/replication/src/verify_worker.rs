@@ -35,7 +35,7 @@ const REST_FACTOR_REQUESTED: u32 = 1;
 const STORE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long damage that no copy could repair waits before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Most damaged ranges of a volume that are logged one by one.
+/// The maximum number of damaged ranges of a volume that are logged one by one.
 const RANGES_LOGGED_MAX: usize = 100;
 
 const ROUND_VERSION: u8 = 1;
@@ -70,7 +70,8 @@ struct Worker {
     config: VerifyConfig,
     round: VerifyRound,
     stored_at: Instant,
-    /// The check that is under way, so that the next step does not begin with the volume's small files again.
+    /// The check in progress. It is kept so that the next step does not verify the volume's header and metadata files
+    /// again.
     check: Option<VolumeCheck>,
     /// When damaged volumes are tried again, and how many ranges were reported.
     retry_at: BTreeMap<VolumeId, (Instant, usize)>,
@@ -160,7 +161,7 @@ impl Worker {
         let (file, bytes) = (self.config.file.clone(), encode_round(&self.round));
         let stored = tokio::task::spawn_blocking(move || replace_file(&*RealDisk::new(), &file, &bytes)).await;
         if let Ok(Err(error)) = stored {
-            tracing::warn!(%error, "the position of verification is not stored");
+            tracing::warn!(%error, "can't store the position of verification");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Converts write freezes of buckets between their types and their messages (freeze-bucket-everywhere,
+//! Converts write freezes of buckets between their Rust types and their wire messages (freeze-bucket-everywhere,
 //! home-takes-all-writes).
 //!
 //! Invariant: a missing field counts as undecided, so that no write freeze is lifted because of an unreadable response.

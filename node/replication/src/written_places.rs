@@ -3,7 +3,7 @@
 //!
 //! Invariants: an entry counts once this node's replica of its partition has applied it, or the leader's if there is
 //! none here: later reads in this datacenter see it (promise 2). No response waits longer than `session_wait`, nor for
-//! a stream that is stopped; the write stands, and its token still names what is missing.
+//! a stream that is stopped. The write still succeeds, and its causal token lets later requests wait for it.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl Replication {
         };
         if !tokio::time::timeout_at(until, is_here).await.unwrap_or(false) {
             let from = self.name_of(origin);
-            tracing::info!(%from, "a client's write there has not arrived here yet; its response does not wait longer");
+            tracing::info!(%from, "a forwarded write has not been replicated here yet; responding without waiting");
         }
     }
 
@@ -55,8 +55,8 @@ impl Replication {
     }
 }
 
-/// Returns true once a partition has applied everything of `origin` up to `stamp`, and false when nothing arrives there
-/// at present.
+/// Returns true once a partition has applied everything of `origin` up to `stamp`, and false if the partition's stream
+/// is held or `origin` is no longer a member.
 async fn is_applied(inner: &Inner, origin: DatacenterId, partition: PartitionId, stamp: Timestamp) -> bool {
     let mut advanced = inner.meta.advanced();
     let mut pause = PAUSE_MIN;

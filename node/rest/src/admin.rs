@@ -228,7 +228,7 @@ pub(crate) async fn repair(State(state): State<AdminState>) -> Response {
     Json(state.replication.repair().await).into_response()
 }
 
-/// Whether repair begins further copies.
+/// Pauses or resumes repair. Paused repair starts no further copies.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RepairRequest {
@@ -396,8 +396,8 @@ async fn unverified(places: &Arc<Places>, body: Body) -> Result<Bytes, Box<Respo
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             refused(StatusCode::PAYLOAD_TOO_LARGE, "an admin request has at most 64 KiB")
         }
-        Ok(Err(error)) => refused(StatusCode::BAD_REQUEST, &format!("the body did not come whole: {error}")),
-        Err(_) => refused(StatusCode::REQUEST_TIMEOUT, "the body did not come in time"),
+        Ok(Err(error)) => refused(StatusCode::BAD_REQUEST, &format!("the request body is incomplete: {error}")),
+        Err(_) => refused(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"),
     }
 }
 

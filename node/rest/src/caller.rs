@@ -15,7 +15,7 @@ use meridian_http_listener::{AccessNote, Connection, KeyLimits, KeyPermit};
 use crate::admin::refuse;
 
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-request-id");
-/// `Retry-After` of these refusals, in seconds.
+/// `Retry-After` of a `TooMany` response, in seconds.
 const SLOW_DOWN_S: u32 = 1;
 
 /// The access key of one request, once it is known.

@@ -1,4 +1,4 @@
-//! The web console at `/ui`: static files in the binary, and S3 for its pages.
+//! The web console at `/ui`: static files in the binary, and an S3 endpoint for the console's own requests.
 //!
 //! ```text
 //! GET  /ui, /ui/FILE       the pages                                                    open: they contain no data

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use crate::admin::AdminState;
 
-/// The links between 20 datacenters.
+/// The maximum number of links: enough for 20 datacenters.
 const LINKS_MAX: usize = 380;
 /// The distance between points, in milliseconds, and how many are kept: one hour and one week.
 const FINE: Series = Series { interval_ms: 15_000, points_max: 240 };

@@ -75,14 +75,15 @@ pub struct NodePlace {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum SecretsStep {
-    /// Creates a new version and sends it to all nodes. A version that is not in use yet is continued, except for the
-    /// administrator's keys.
+    /// Creates a new version and sends it to all nodes. If a version exists that is not in use yet, it is sent again
+    /// instead. The administrator's keys are always created anew.
     Create { kind: SecretKind },
     /// Uses a version from now on. With `others_end_after_ms`, older ones end after that time.
     Use { kind: SecretKind, version: String, others_end_after_ms: Option<u64> },
     /// Creates keys for the next certificates of some nodes.
     NextKeys { nodes: Vec<NodePlace> },
-    /// Replaces the authorities that some nodes trust, and their certificates where there is one.
+    /// Replaces the CA certificates that the listed nodes trust. Also replaces a node's own certificate if a new one is
+    /// given.
     Install { authorities_pem: String, certificates: Vec<NewCertificate> },
     /// Removes the oldest version of the cluster key, if nothing in any datacenter is sealed under it. Repeat the step
     /// until the report names the removed version or the data that is still sealed under it. `end_sessions`: do not

@@ -60,7 +60,7 @@ impl From<QuotaInfo> for Quota {
     }
 }
 
-/// The usage, unless a partition can't be read now: the other figures are shown without it.
+/// The usage of all buckets. `None` if a partition can't be read now; callers then respond without the usage.
 pub(crate) async fn known_usage(objects: &Objects) -> Option<UsageReport> {
     let report = objects.usage().await;
     report.inspect_err(|error| tracing::info!(%error, "the usage of buckets can't be read")).ok()

@@ -65,7 +65,7 @@ pub(crate) struct DavState {
     locks: SharedLocks,
     buffer: WriteBuffer,
     cache: ReadCache,
-    /// Access keys with the digest of their secret key, and until when they need not be checked again.
+    /// The verified key pairs (access key, digest of the secret key), each with the time when its cache entry expires.
     known: Arc<Mutex<BTreeMap<(String, String), Instant>>>,
 }
 

@@ -45,7 +45,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::principal::Principal;
 use crate::protocol::signature_fields::session_token;
 
-/// Largest form: two policy documents, escaped, fit.
+/// Size limit of a form. It leaves room for two URL-encoded policy documents.
 const FORM_SIZE_MAX: u64 = 256 << 10;
 const FORM_TYPE: &str = "application/x-www-form-urlencoded";
 
@@ -79,7 +79,7 @@ impl Iam {
         content_type.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(FORM_TYPE)
     }
 
-    /// Whether a form is too long.
+    /// Whether a form is too long, or has no `Content-Length`.
     pub fn is_too_long(parts: &Parts) -> bool {
         let length = parts.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
         length.is_none_or(|length| length > FORM_SIZE_MAX)
@@ -283,7 +283,7 @@ const ACTIONS: [&str; 78] = [
 /// Actions that are authenticated by another proof than a signature; none is supported yet.
 const UNSIGNED: [&str; 2] = ["AssumeRoleWithSAML", "AssumeRoleWithWebIdentity"];
 
-/// Actions of these services whose response is 501 instead of the error for an unknown action.
+/// Actions that AWS has and this store does not support. They get 501 instead of `InvalidAction`.
 const KNOWN_ELSEWHERE: [&str; 16] = [
     "CreateInstanceProfile",
     "CreateLoginProfile",

@@ -1,6 +1,6 @@
 //! The S3 gateway: parses, authenticates and authorises S3 requests and turns them into operations of
 //! `meridian-object`. s3s reads and writes the protocol of S3 (parameters, XML); this crate adds limits, time-outs,
-//! checks of the request before any of it is used, bodies in bounded memory, and S3's error messages.
+//! validation of the request before any of it is used, memory limits for bodies, and S3's error messages.
 //!
 //! It does not use volumes, partitions or raft directly.
 //!

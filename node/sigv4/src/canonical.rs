@@ -49,8 +49,8 @@ pub(crate) fn canonical_request(
     Some(text)
 }
 
-/// The same canonical request with the path as it was sent. Some clients sign that path, and do not escape characters
-/// such as `=` as S3 expects. `None` if there is no difference.
+/// The same canonical request with the path as it was sent. Some clients sign the path without escaping characters such
+/// as `=`, although S3 expects them to be escaped. `None` if there is no difference.
 pub(crate) fn with_path_as_sent(canonical: &str, uri: &Uri) -> Option<String> {
     let (method, rest) = canonical.split_once('\n')?;
     let (path, rest) = rest.split_once('\n')?;

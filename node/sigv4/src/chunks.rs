@@ -1,5 +1,5 @@
-//! The signatures in an `aws-chunked` body: each chunk's signature covers the previous one, the first chunk's covers
-//! that of the request, and the trailers' covers that of the last chunk.
+//! The signatures in an `aws-chunked` body: they form a chain in which each signature covers the previous one. The
+//! chain begins with the request's signature, continues through the chunks, and ends with the trailers.
 //!
 //! Invariants: signatures are compared in constant time; after a mismatch nothing more can match.
 //!

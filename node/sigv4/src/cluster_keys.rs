@@ -1,5 +1,5 @@
-//! The versions of the cluster's key. New texts are sealed under the version in use. Every text names the version that
-//! opens it, so that older ones stay readable.
+//! The versions of the cluster's key. New data is sealed (encrypted and authenticated) under the version in use. Every
+//! sealed text names its key version, so that older texts stay readable.
 //!
 //! Version 0 is the key that the cluster was created with. Others have random numbers, so that two datacenters never
 //! give one number to two keys.
@@ -123,7 +123,7 @@ impl ClusterKeys {
         self.versions().retired.clone()
     }
 
-    /// All versions, the one in use first, and the number of changes that they are valid for.
+    /// All versions, the one in use first, together with the value of `changes` at that moment.
     pub fn all(&self) -> (u64, Vec<KeyVersion>) {
         let versions = self.versions();
         let others = versions.all.values().filter(|key| key.version != versions.in_use.version);

@@ -48,7 +48,7 @@ impl AmzDate {
         Ok(Self { text: text.to_owned(), unix_ms: timestamp.as_millisecond() })
     }
 
-    /// Parses the format of HTTP's `Date` header, in which some libraries write the zone as in mail.
+    /// Parses the format of HTTP's `Date` header, in which some libraries write the zone as `+0000` instead of `GMT`.
     ///
     /// # Errors
     /// `DateError` for any other format.

@@ -8,7 +8,8 @@ use subtle::ConstantTimeEq;
 
 use crate::key::{Scope, SecretKey, SigningKey};
 
-/// The signature of a policy as in the form, in hex. `day` is the credential's, such as `20150830`.
+/// The hex signature of a policy, which is given in base64 as in the form. `day` is the date in the credential, such as
+/// `20150830`.
 pub fn sign_policy(secret: &SecretKey, day: &str, scope: &Scope, policy: &str) -> String {
     hex::encode(SigningKey::derive(secret, day, scope).sign(&[policy]))
 }

@@ -171,7 +171,7 @@ mod tests {
         assert!(cache.len() <= KEYS_CACHED_MAX);
         let last = format!("AK{}", KEYS_CACHED_MAX * 2 - 1);
         assert!(cache.get(&last, &secret, day, &scope).is_some());
-        assert!(cache.get(&last, &SecretKey::new("secreT"), day, &scope).is_none(), "a key that was made anew");
+        assert!(cache.get(&last, &SecretKey::new("secreT"), day, &scope).is_none(), "the secret was rotated");
         assert!(cache.get(&last, &secret, "20150831", &scope).is_none());
         assert!(cache.get(&last, &secret, day, &Scope::new("dc-b", "meridian")).is_none());
     }

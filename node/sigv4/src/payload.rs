@@ -21,7 +21,7 @@ impl PayloadHash {
 
     /// Parses 64 lower-case hex digits.
     pub fn from_hex(text: &str) -> Option<Self> {
-        // Checks the whole text, because that is faster than stopping early.
+        // Scans the whole text for capitals, because that is faster than stopping at the first one.
         if text.bytes().fold(false, |found, byte| found | byte.is_ascii_uppercase()) {
             return None;
         }

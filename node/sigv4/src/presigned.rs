@@ -1,7 +1,7 @@
 //! Presigned URLs: a signature of Version 4 in the query, valid for a limited time and for any body.
 //!
-//! Invariants: the whole query except the signature is signed; a URL is valid from its date until it expires, and may
-//! be used earlier by the usual skew.
+//! Invariants: the whole query except the signature is signed; a URL is valid from its date until it expires, and is
+//! also accepted up to `SKEW_MS_MAX` before its date.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-query-string-auth.html>
 
@@ -19,7 +19,7 @@ pub struct PresignedUrl {
     pub(crate) scope: Scope,
     pub(crate) date: AmzDate,
     expires_s: u64,
-    /// Names joined by semicolons.
+    /// The names of the signed headers, joined by semicolons.
     pub(crate) signed: String,
     pub(crate) signature: [u8; SIGNATURE_LENGTH],
     pub(crate) payload: PayloadClaim,

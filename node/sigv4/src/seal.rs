@@ -7,9 +7,9 @@
 //! ```
 //!
 //! The first form is for the key that the cluster was created with, the second one for later versions (`ClusterKeys`).
-//! The key of a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the additional data are the bytes
-//! before the nonce and the context, so that bytes sealed for one purpose and context open for no other. The caller
-//! provides random nonces.
+//! The key of a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the additional data is the header
+//! (the bytes before the nonce) followed by the context. So a text can be opened only with the purpose and context that
+//! it was sealed for. The caller provides random nonces.
 //!
 //! Invariants: nothing of a sealed text is returned unless all of it is authentic; keys are never shown by `Debug`.
 
@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 /// Length of the caller's nonce, in bytes. It must be random.
 pub const NONCE_LENGTH: usize = 12;
 const VERSION: u8 = 1;
-/// The form that names the version of its key.
+/// The format version whose header contains the key version.
 const VERSION_WITH_KEY: u8 = 2;
 const KEY_VERSION_LENGTH: usize = 4;
 const KEY_LENGTH: usize = 32;
@@ -275,10 +275,10 @@ mod tests {
             for bit in 0..sealed.len() * 8 {
                 let mut flipped = sealed.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
-                assert!(open(&flipped).is_err(), "bit {bit} flipped unseen");
+                assert!(open(&flipped).is_err(), "a flip of bit {bit} was not detected");
             }
             for length in 0..sealed.len() {
-                assert!(open(&sealed[..length]).is_err(), "cut at {length} unseen");
+                assert!(open(&sealed[..length]).is_err(), "truncation at {length} was not detected");
             }
         }
         let sealed = key(1).seal(Purpose::SecretKey, "AK", b"a secret key", [3; NONCE_LENGTH]);

@@ -74,7 +74,7 @@ pub const SUBRESOURCES: [&str; 44] = [
     "versions",
     "website",
 ];
-/// Signed as well, although they select nothing.
+/// Parameters that are signed although they are not sub-resources.
 const SIGNED_TOO: [&str; 3] = ["defaultObjectAcl", "select-type", "storageClass"];
 /// Parameters that change the headers of a response.
 const OVERRIDES: &str = "response-";

@@ -79,7 +79,8 @@ async fn owners(connection: &ConnectionArgs, client: &AdminClient, buckets: &[Bu
     users.into_iter().map(|user| (user.id, user.name)).collect()
 }
 
-/// `30s, else refuse`: what happens while no other datacenter can be reached.
+/// Formats the loss budget as `30s, else refuse`. The last word says what happens to writes while no other datacenter
+/// can be reached.
 fn max_loss(bucket: &BucketInfo) -> String {
     let Some(LossBudgetInfo { max_loss_ms: Some(max_loss_ms), when_unreachable }) = &bucket.max_loss else {
         return "any".to_owned();

@@ -106,7 +106,7 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
     }
     let [node] = node;
     let notice = node.announce_stop();
-    tracing::info!(node = %name, notice_ms = notice.as_millis() as u64, "stopping; a second signal ends the notice");
+    tracing::info!(node = %name, notice_ms = notice.as_millis() as u64, "stopping; a second signal skips the delay");
     let _ = tokio::time::timeout(notice, stop.received()).await;
     node.stop().await;
     Ok(ExitCode::SUCCESS)
@@ -146,7 +146,8 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     let status: Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
     let ready = status["ready"].as_bool().unwrap_or(false);
     let has_all_copies = status["short_volumes"].as_array().is_none_or(Vec::is_empty);
-    let verification: VerificationListing = serde_json::from_value(status["verification"].clone()).unwrap_or_default(); // an older node sends none
+    // An older node does not send this field.
+    let verification: VerificationListing = serde_json::from_value(status["verification"].clone()).unwrap_or_default();
     let is_intact = !verification.nodes.iter().any(NodeVerification::has_damage);
     let rebuilds: Vec<RebuildListing> = serde_json::from_value(status["rebuilds"].clone()).unwrap_or_default();
     let code =

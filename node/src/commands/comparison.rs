@@ -164,8 +164,8 @@ fn say_repaired(listing: &VerificationListing) -> Result<()> {
     Ok(())
 }
 
-/// The writes that a datacenter does not have, page by page up to the limit; standard error has a remark if there are
-/// more. Exit code 0, also if something is missing.
+/// Lists the writes that a datacenter has not received, up to the limit. If there are more, a note goes to standard
+/// error. The exit code is 0 even if writes are missing.
 pub async fn replication_backlog(connection: &ConnectionArgs, args: &BacklogArgs) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let mut all = BacklogPage { to: args.to.clone(), next: args.after.clone(), ..BacklogPage::default() };
@@ -183,7 +183,7 @@ pub async fn replication_backlog(connection: &ConnectionArgs, args: &BacklogArgs
         }
     }
     for node in &all.silent {
-        remark(format!("error: the writes of some partitions are missing: {node}"));
+        remark(format!("error: the list is incomplete; some partitions could not be read: {node}"));
     }
     if all.stale {
         remark(format!("{} does not respond: this is what it was missing when it last reported", args.to));

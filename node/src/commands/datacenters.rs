@@ -116,8 +116,8 @@ fn plan(args: &AddDatacenterArgs) -> DatacenterPlan {
 }
 
 /// Returns when every datacenter has committed the new one under its id. Two concurrent commands in datacenters that
-/// can't reach each other may get the same id. The later row wins everywhere, and only its command continues
-/// (ids-issued-once).
+/// can't reach each other may get the same id. The later catalog row wins everywhere, and only the command that wrote
+/// it continues (ids-issued-once).
 async fn wait_until_known(
     client: &AdminClient,
     entry: &DatacenterEntry,
@@ -167,8 +167,8 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
         configs.iter().map(|config| format!("  meridian node --config {}", config.display())).collect();
     say(format!(
         "Start the nodes of {name}, on their machines with a copy of their directories:\n\n{}\n\n\
-         They copy the metadata first, and serve when it is complete. Replica codes may then name one more\n\
-         datacenter. Follow it with: meridian dc list",
+         They copy the metadata first, and serve when it is complete. Replica codes may then use one more\n\
+         datacenter. Follow the progress with: meridian dc list",
         commands.join("\n")
     ))?;
     Ok(ExitCode::SUCCESS)

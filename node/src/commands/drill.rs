@@ -43,7 +43,7 @@ const LEASE_MS: u32 = 15_000;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The most samples of a report; in a longer drill they are further apart.
+/// Maximum number of samples in a report. A longer drill takes them further apart.
 const SAMPLES_MAX: u32 = 3_600;
 /// The survivors have applied what they had received once their positions stay the same for `SETTLED_AFTER`.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
@@ -51,7 +51,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Deadline of a call that reads logs.
 const LIST_DEADLINE: Duration = Duration::from_secs(120);
-/// The most partitions in one request: its body is limited.
+/// Maximum number of partitions in one request, because the size of a request body is limited.
 const PLACES_MAX: usize = 1_000;
 /// How long the datacenters may take to catch up, and the longest single wait for that.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3600);
@@ -126,7 +126,7 @@ pub async fn drill(connection: &ConnectionArgs, args: &DrillArgs) -> Result<Exit
     Ok(ExitCode::from(if is_whole { 0 } else { 1 }))
 }
 
-/// The losing writes that the responding datacenter has recorded.
+/// The number of conflicts that the responding datacenter has recorded.
 fn conflicts(status: &ReplicationStatus) -> u64 {
     status.datacenters.iter().find(|row| row.name == status.asked).map_or(0, |row| row.conflicts)
 }
@@ -143,7 +143,7 @@ fn summary(report: &DrillReport, result: &DrillResult) -> String {
     )
 }
 
-/// Writes both forms, and returns their names.
+/// Writes the report as Markdown and as JSON, and returns both paths.
 fn write_report(directory: &Path, report: &DrillReport) -> Result<String> {
     std::fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
     let name = file_name(report);
@@ -293,7 +293,8 @@ impl Drill {
         }
     }
 
-    /// The writes up to a stamp that the survivors do not have, and the end of each log at that stamp.
+    /// Returns the writes up to the stamp `through` that are missing on the survivors, and the end of each log at that
+    /// stamp.
     async fn losses(&self, through: u64) -> Result<(Losses, Vec<DrillPlace>)> {
         let positions = self.settled().await?;
         let saved = Saved::new(&positions);
@@ -365,7 +366,7 @@ impl Drill {
     }
 }
 
-/// The number of entries between two ends of the logs.
+/// The number of entries that were appended to the logs between `before` and `after`.
 fn behind(before: &[DrillPlace], after: &[DrillPlace]) -> u64 {
     let before: BTreeMap<u16, u64> = before.iter().map(|(partition, _, sequence)| (*partition, *sequence)).collect();
     let grown = after

@@ -252,7 +252,7 @@ fn screen(reports: &[ImportReport]) -> String {
         if report.unverified > 0 {
             let _ = write!(
                 text,
-                "\n\n{} objects of {} were compared by length only: their store says no checksum of them.",
+                "\n\n{} objects of {} were compared by length only: the source reports no checksum for them.",
                 report.unverified, report.name
             );
         }
@@ -260,7 +260,7 @@ fn screen(reports: &[ImportReport]) -> String {
     text
 }
 
-/// The lines of running imports below the status of replication; empty if there are none or they can't be read.
+/// The table of running imports that `replication status` appends. Empty if no import runs, or if the request fails.
 pub(super) async fn import_lines(client: &AdminClient) -> String {
     let reports: Vec<ImportReport> = client.get(PATH).await.unwrap_or_default();
     let running: Vec<ImportReport> =

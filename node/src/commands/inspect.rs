@@ -17,7 +17,7 @@ use crate::cli::{ConflictsArgs, ConnectionArgs};
 use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::output::{remark, say, say_json, table};
 
-/// A restore copies the bytes of an object.
+/// The deadline is long because a restore copies the bytes of an object.
 const RESTORE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
 
 fn bucket_and_key(object: &str) -> Result<(&str, &str), UsageError> {
@@ -61,7 +61,7 @@ pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> R
     Ok(ExitCode::SUCCESS)
 }
 
-/// The recorded losing writes, page by page up to the limit; standard error has a remark if there are more.
+/// Lists the writes that lost a conflict, up to the limit. If there are more, a note goes to standard error.
 pub async fn replication_conflicts(connection: &ConnectionArgs, args: &ConflictsArgs) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let mut filter = String::new();
@@ -113,7 +113,7 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
     Ok(ExitCode::SUCCESS)
 }
 
-/// Restores a write that lost a conflict as the current object of BUCKET/KEY.
+/// Makes the losing write of a conflict the current object of BUCKET/KEY.
 pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: String) -> Result<ExitCode> {
     let (bucket, key) = bucket_and_key(object)?;
     let request = RestoreRequest { bucket: bucket.to_owned(), key: key.to_owned(), id };

@@ -11,7 +11,7 @@ use crate::cli::{ConnectionArgs, NodeCommand};
 use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::output::{say, say_json, table};
 
-/// The nodes of the datacenter, or a change of one.
+/// Lists the nodes of the datacenter, or drains, adds, removes or replaces one.
 pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) -> Result<ExitCode> {
     let (nodes, is_list) = match command {
         NodeCommand::List => {

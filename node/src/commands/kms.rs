@@ -1,6 +1,6 @@
 //! `meridian kms`: the named keys that objects are encrypted under.
 //!
-//! Changes the nodes' lists and calls no node: running nodes read their list again when it has changed.
+//! The command edits each node's key list file and sends no requests. A running node reloads the file when it changes.
 //!
 //! Invariants: a key gets the same number of versions in all lists that one call changes.
 
@@ -35,7 +35,7 @@ pub fn kms(connection: &ConnectionArgs, command: KmsCommand) -> Result<ExitCode>
         KmsCommand::Rotate { id, place } => {
             let lists = lists(connection, &place)?;
             let newest = known(&lists, &id)?.versions;
-            let next = newest.checked_add(1).context("a key has no further version")?;
+            let next = newest.checked_add(1).context("the key has reached the maximum number of versions")?;
             change(connection, &lists, &id, |list| set(list, &id, |key| key.versions = next))
         }
         KmsCommand::Disable { id, place } => set_disabled(connection, &place, &id, true),
@@ -63,8 +63,8 @@ fn lists(connection: &ConnectionArgs, place: &KeyPlace) -> Result<Vec<PathBuf>> 
     files.iter().map(|file| Ok(NodeConfig::load(file)?.encryption.keys)).collect()
 }
 
-/// The directory of the cluster: it must belong to the cluster of the connection, because otherwise another cluster's
-/// keys would be changed.
+/// Finds the cluster directory. It must belong to the cluster that the connection options name. Otherwise the command
+/// would change another cluster's keys.
 fn directory(connection: &ConnectionArgs, place: &KeyPlace) -> Result<PathBuf> {
     if let Some(directory) = &place.dir {
         return Ok(directory.clone());

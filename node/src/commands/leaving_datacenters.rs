@@ -1,8 +1,8 @@
 //! `meridian dc remove` and `dc forget`.
 //!
 //! Both commands end with the same steps. The other datacenters agree on which of the datacenter's data they have, list
-//! the lost writes, replace them, and forget the datacenter. Each step can be repeated, so an interrupted command can
-//! be started again.
+//! the lost writes, revert their keys to older versions, and forget the datacenter. Each step can be repeated, so an
+//! interrupted command can be started again.
 //!
 //! Invariant: nothing is replaced before the list of lost writes is on disk.
 
@@ -29,11 +29,11 @@ use crate::output::{remark, say, say_json};
 /// How often the progress is requested, and how often it is printed.
 const POLL: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Deadline of a request that reads a part of all objects.
+/// Deadline of a request that scans one page of the object index.
 const PAGE_DEADLINE: Duration = Duration::from_secs(60);
-/// How long a last search may find writes that are not complete elsewhere.
+/// How long the final check is repeated while it still finds writes that are not fully replicated.
 const MISSING_MAX: Duration = Duration::from_secs(30);
-/// One request that waits until the others have everything.
+/// Timeout of one request that waits for the other datacenters to catch up.
 const WAIT_STEP: Duration = Duration::from_secs(10);
 
 /// The final `--json` output, which is also the last line of the list of lost writes.
@@ -49,7 +49,8 @@ struct Departure {
     /// The other datacenters have every write that the datacenter acknowledged up to this time, in milliseconds since
     /// the Unix epoch. Later writes that are not in the list may be lost too.
     known_until_ms: u64,
-    /// Later writes that the datacenter had reported and that no other datacenter has: a lower bound.
+    /// A lower bound on the writes after `known_until_ms` that no other datacenter has. It is based on the datacenter's
+    /// reports.
     unknown_writes: u64,
     /// Bytes of its volumes that only one other datacenter has, on one disk.
     bytes_on_one_disk: u64,
@@ -78,8 +79,8 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
     let others = wait_until_stored_elsewhere(&client, &request).await?;
     if let [only] = &others[..] {
         remark(format!(
-            "{only} is the only other datacenter, and will have one copy of the data of {0}, on one disk; `meridian dc remove \
-             --cancel {0}` keeps {0}",
+            "{only} is the only other datacenter, and will have one copy of the data of {0}, on one disk; \
+             `meridian dc remove --cancel {0}` keeps {0}",
             args.name
         ));
     }
@@ -90,8 +91,8 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
     let listed = list_lost(&client, DepartureRequest::of(&args.name), None).await?;
     if listed.lost > 0 {
         bail!(
-            "{} writes of {} are not complete elsewhere, although it has reported so; nothing was removed from its disks. \
-             See them with: meridian dc forget {} --dry-run",
+            "{} writes of {} are not complete elsewhere, although it reported them as replicated; nothing was removed \
+             from its disks. See them with: meridian dc forget {} --dry-run",
             listed.lost,
             args.name,
             args.name
@@ -103,7 +104,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
         say_json(&departure)?;
     } else {
         say(format!(
-            "{} is removed, and nothing is stored there alone; stop its nodes and delete their disks",
+            "{} is removed, and all of its data is stored elsewhere; stop its nodes and delete their disks",
             args.name
         ))?;
         if let Some(warning) = on_one_disk(&departure) {
@@ -113,7 +114,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the other datacenters when no bytes have to be stored in the leaving one any more.
+/// Waits until no data depends on a copy in the leaving datacenter. Returns the names of the other datacenters.
 async fn wait_until_stored_elsewhere(client: &AdminClient, request: &LeaveRequest) -> Result<Vec<String>> {
     let mut progress = Progress::new();
     loop {
@@ -159,12 +160,12 @@ async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()
         if listed.lost == 0 {
             return Ok(());
         }
-        // The lengths of mirrors are reported a little later than they grow.
+        // The reported length of a mirror lags behind its real length, so retry before failing.
         if Instant::now() >= until {
             bail!(
-                "{} writes of {name} are not complete elsewhere, although it has reported so; it stays, and takes no \
-                 writes. See them with: meridian dc forget {name} --dry-run; let it take writes again with: meridian dc \
-                 remove --cancel {name}",
+                "{} writes of {name} are not complete elsewhere, although it reported them as replicated; it stays, \
+                 and takes no writes. See them with: meridian dc forget {name} --dry-run; let it take writes again \
+                 with: meridian dc remove --cancel {name}",
                 listed.lost
             );
         }
@@ -190,7 +191,7 @@ pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) ->
     Ok(ExitCode::SUCCESS)
 }
 
-/// What would be lost with a datacenter now, and why that is not final.
+/// Returns what would be lost if the datacenter were forgotten now, and the reasons why that result may still change.
 async fn preview(client: &AdminClient, name: &str, args: &ForgetDatacenterArgs) -> Result<(Departure, Vec<String>)> {
     let request = DepartureRequest { dry_run: true, ..DepartureRequest::of(name) };
     let state: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
@@ -274,7 +275,7 @@ async fn list_lost(
     }
 }
 
-/// The list is durable on return.
+/// Writes the list of lost writes to `path`, and syncs the file.
 #[allow(clippy::disallowed_methods, reason = "the file belongs to a command, not to a running node")]
 async fn list_into(
     client: &AdminClient,
@@ -304,7 +305,7 @@ async fn fall_back(client: &AdminClient, name: &str, lost: u64) -> Result<()> {
             in_pass += page.replaced;
             if printed.elapsed() >= PROGRESS_INTERVAL {
                 printed = Instant::now();
-                remark(format!("{} of {lost} keys are corrected", replaced + in_pass));
+                remark(format!("{} of {lost} keys have been reverted", replaced + in_pass));
             }
             request.after = page.next;
             if request.after.is_none() {
@@ -361,9 +362,9 @@ fn report(connection: &ConnectionArgs, departure: &Departure, waits_for: &[Strin
     let until = at.map_or_else(|| "an unknown time".to_owned(), |at| at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
     let would = if departure.state == "forgotten" { "" } else { "would be " };
     let mut text = format!(
-        "{datacenter} {would}forgotten. {lost_writes} writes {would}lost with their bytes; {replaced_by_older} of their keys \
-         have an older version again.\nThe other datacenters know every write that it acknowledged until {until}. Later \
-         ones may be lost without a trace"
+        "{datacenter} {would}forgotten. {lost_writes} writes {would}lost with their bytes; {replaced_by_older} of \
+         their keys have an older version again.\nThe other datacenters know every write that it acknowledged until \
+         {until}. Later ones may be lost without a trace"
     );
     if *unknown_writes > 0 {
         text += &format!(", at least {unknown_writes} of them");

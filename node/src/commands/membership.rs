@@ -147,8 +147,8 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
                 say(format!("{name} replaces {}; {}", old.name, amount(old)))?;
             }
             say(format!(
-                "Start the new node, on another machine with a copy of its directory:\n\n  meridian node --config {}\n\n\
-                 Then: meridian repair status",
+                "Start the new node, on another machine with a copy of its directory:\n\n  \
+                 meridian node --config {}\n\nThen: meridian repair status",
                 config.display()
             ))?
         }

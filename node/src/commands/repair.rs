@@ -13,10 +13,10 @@ use crate::config::NodeConfig;
 use crate::output::{say, say_json, table};
 use crate::server::{self, RestartReport, RestartRequest};
 
-/// A smaller amount of deleted data is normal, and is not shown.
+/// Deleted data below this size is normal, and is not shown.
 const DELETED_BYTES_SHOWN_MIN: u64 = 1 << 20;
 
-/// Repair in the datacenter. Exit code 1 while copies are missing.
+/// Shows or controls repair in the datacenter. Exit code 1 while copies are missing.
 pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Result<ExitCode> {
     let set = async |paused| -> Result<RepairListing> {
         let client = AdminClient::connect_to_first(connection)?;
@@ -77,7 +77,7 @@ async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode
     }
     for volume in volumes.iter().filter(|volume| volume.length.is_some_and(|length| volume.kept < length)) {
         let (length, kept) = (short_bytes(volume.length.unwrap_or(0)), short_bytes(volume.kept));
-        say(format!("Of volume {} with {length}, {kept} are left in other datacenters.", volume.volume))?;
+        say(format!("Volume {} had {length}; other datacenters still have {kept} of it.", volume.volume))?;
     }
     problems.iter().try_for_each(|problem| say(format!("WARNING: {problem}")).map(drop))?;
     say(match dry_run {

@@ -16,7 +16,7 @@ use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::output::{in_words, remark, say, say_json};
 use crate::signals::StopSignals;
 
-/// One screen, or one every `watch` until Ctrl-C.
+/// Prints the status once, or at the interval `watch` until Ctrl-C.
 pub async fn replication_status(connection: &ConnectionArgs, watch: Option<Duration>) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let last = Cell::new(None);
@@ -26,14 +26,14 @@ pub async fn replication_status(connection: &ConnectionArgs, watch: Option<Durat
         () = stop.received() => Ok(()),
     };
     if let Err(error) = drawn {
-        // Not 1, which scripts treat as a warning: an unreachable cluster is worse.
+        // Exit with 2, not 1. Scripts treat 1 as a warning, and an unreachable cluster is critical.
         remark(format!("error: {}", in_words(&error)));
         return Ok(exit_code(Health::Critical));
     }
     Ok(exit_code(last.get().unwrap_or(Health::Critical)))
 }
 
-/// Prints the status until it is complete or standard output is closed; `last` is the verdict of the last one.
+/// Prints the status once or, with `watch`, until standard output is closed. Stores the latest verdict in `last`.
 async fn draw(client: &AdminClient, json: bool, watch: Option<Duration>, last: &Cell<Option<Health>>) -> Result<()> {
     let clear = if watch.is_some() && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" }; // home, clear
     loop {
@@ -41,7 +41,7 @@ async fn draw(client: &AdminClient, json: bool, watch: Option<Duration>, last: &
         let (text, verdict) = match response {
             Ok(status) if json => (serde_json::to_string_pretty(&status)?, status.verdict),
             Ok(status) => (screen(&status) + &import_lines(client).await, status.verdict),
-            // The position a moment ago is a useful default.
+            // An earlier request got a status, so show the error and keep watching.
             Err(error) if last.get().is_some() && !json => {
                 (format!("{}; still trying ...", in_words(&error)), Health::Critical)
             }
@@ -86,12 +86,12 @@ pub async fn replication_wait(connection: &ConnectionArgs, args: &WaitArgs) -> R
     if connection.json {
         say_json(&report)?;
     } else if report.met {
-        let what = if args.until == "now" { "Everything until now" } else { "What the token names" };
+        let what = if args.until == "now" { "Everything until now" } else { "Every write in the token" };
         say(format!("{what} is in {} ({}).", args.destinations.join(", "), short_duration(report.waited_ms)))?;
     }
     for failure in &report.failures {
         remark(format!(
-            "error: {}→{} did not get there in {}: {}",
+            "error: {}→{} did not catch up within {}: {}",
             failure.from,
             failure.to,
             short_duration(report.waited_ms),

@@ -1,7 +1,7 @@
 //! The screen of `meridian replication status`: the response as a sequence of tables.
 //!
 //! It only formats: states, words and figures are those of the response. Invariants: an unknown value is `?`, an absent
-//! one is `-`; a cell of a report that could not be renewed shows its age.
+//! one is `-`; a cell from a stale report shows the report's age.
 
 use meridian_replication::{
     BudgetState, BudgetStatus, DatacenterStatus, Exposure, LagCell, LagState, LinkStatus, ReplicationStatus,
@@ -11,7 +11,7 @@ use meridian_types::Timestamp;
 
 use crate::output::table;
 
-/// A log that lasts longer than this is not a concern.
+/// If the log has room for a longer outage than this, the exact time is not shown.
 const LOG_LASTS_MS_SHOWN: u64 = 30 * 24 * 60 * 60 * 1000;
 
 /// The whole screen, without a line break at its end.
@@ -104,7 +104,8 @@ fn lag(status: &ReplicationStatus) -> String {
     }
     let shown = shown.fitted();
     format!(
-        "LAG  visible / durable     ok *  relayed >  warn ~  critical !  down x  full sync F  clock C  unknown ?\n{shown}"
+        "LAG  visible / durable     ok *  relayed >  warn ~  critical !  down x  full sync F  clock C  unknown ?\n\
+         {shown}"
     )
 }
 
@@ -213,8 +214,8 @@ fn totals(status: &ReplicationStatus) -> String {
     lines.join("\n")
 }
 
-/// The position that every datacenter has reached, bytes included. Later deletions are kept for the datacenter that
-/// lags most.
+/// The time up to which every datacenter has all metadata and object bytes. Data that was deleted after this time is
+/// kept for the datacenter that lags most.
 fn everywhere(lag: &[LagCell]) -> Option<String> {
     let last = lag.iter().max_by_key(|cell| cell.durable_ms.unwrap_or(u64::MAX))?;
     let Some(behind) = last.durable_ms else {
@@ -307,7 +308,8 @@ fn catalog_of(row: &DatacenterStatus) -> String {
     format!("{} {}{missing}", row.name, row.catalog_position)
 }
 
-/// `None` if there is no other datacenter; for one that never reported, the text says that its figures are not known.
+/// Describes what would be lost with the datacenter `name`, or says that it never reported. `None` if the cluster has
+/// only one datacenter.
 fn exposure_of(name: &str, status: &ReplicationStatus) -> Option<String> {
     let known = status.exposure.iter().find(|row| row.datacenter == name);
     let unknown = || format!("If {name} were lost now: not known, because it never reported to {}", status.asked);

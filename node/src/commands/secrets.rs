@@ -31,7 +31,8 @@ const POLL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Certificates in one request: they must fit into its size limit.
 const CERTIFICATES_IN_STEP: usize = 16;
-/// How many times a certificate is tried again: a node that restarts loses the key that it made for it.
+/// Maximum number of attempts to install a certificate. An attempt fails if the node restarts, because it loses the
+/// private key that it generated for the certificate.
 const ATTEMPTS_MAX: usize = 3;
 
 pub async fn secrets(connection: &ConnectionArgs, command: SecretsCommand) -> Result<ExitCode> {
@@ -137,8 +138,8 @@ impl Rotation<'_> {
             let names = missing.join(", ");
             if begun.elapsed() >= wait {
                 bail!(
-                    "{names}: {what} is still awaited after {}; start these nodes and give the command again, or name \
-                     those that are stopped with --without",
+                    "{names}: still waiting for {what} after {}; start these nodes and run the command again, or name \
+                     the stopped nodes with --without",
                     short_duration(wait.as_millis() as u64)
                 );
             }
@@ -150,11 +151,11 @@ impl Rotation<'_> {
         }
     }
 
-    /// Sends a new version to all nodes, and uses it when all have it. With `overlap` the other versions end after that
-    /// time.
+    /// Sends a new version to all nodes, and uses it when all have it. If `overlap` is set, the other versions expire
+    /// after that time.
     async fn rotate(&mut self, kind: SecretKind, overlap: Option<Duration>) -> Result<()> {
         let created = self.step(&SecretsStep::Create { kind }).await?;
-        let version = created.version.context("the node has named no version")?;
+        let version = created.version.context("the node's response contains no version")?;
         let find = |listing: &SecretsListing| {
             listing.versions.iter().find(|known| known.kind == kind && known.version == version).cloned()
         };
@@ -168,10 +169,10 @@ impl Rotation<'_> {
         }
         let others_end_after_ms = overlap.map(|overlap| overlap.as_millis() as u64);
         self.step(&SecretsStep::Use { kind, version: version.clone(), others_end_after_ms }).await?;
-        self.wait("its use", |listing| find(listing).map_or_else(Vec::new, |known| known.unused_by)).await
+        self.wait("the switch to it", |listing| find(listing).map_or_else(Vec::new, |known| known.unused_by)).await
     }
 
-    /// Ends all versions but the one in use.
+    /// Expires all versions except the one in use.
     async fn retire(&self, kind: SecretKind) -> Result<()> {
         let listing = self.listing().await?;
         let in_use = listing.versions.iter().find(|known| known.kind == kind && known.state == "used");
@@ -221,7 +222,7 @@ impl Rotation<'_> {
                 let mut ready = read_ready(&file)?;
                 (ready.access_key, ready.secret_key) = (access_key.clone(), secret_key.clone());
                 write_atomically(&file, &serde_json::to_vec_pretty(&ready)?)?;
-                remark(format!("{} has the new keys; copy it to where else it is used", file.display()));
+                remark(format!("{} has the new keys; update all other copies of this file", file.display()));
             }
             None => remark(format!("access key  {access_key}\nsecret key  {secret_key}")),
         }
@@ -259,7 +260,7 @@ impl Rotation<'_> {
         Ok(nodes.map(|node| NodePlace { datacenter: node.datacenter, node: node.node }).collect())
     }
 
-    /// Gives nodes the CAs that they trust, and a new certificate if there is a CA to sign it.
+    /// Installs the trusted CA certificates on the nodes. With a `signer`, also issues a new certificate to each node.
     async fn install(&self, trusted: &str, places: &[NodePlace], signer: Option<(&Authority, u32)>) -> Result<()> {
         let mut left = places.to_vec();
         let mut problems = Vec::new();
@@ -289,7 +290,10 @@ impl Rotation<'_> {
         }
         let problems: Vec<String> =
             problems.iter().map(|(place, reason)| format!("{}: {reason}", place.node)).collect();
-        bail!("not all nodes have it; give the command again when they run\n{}", problems.join("\n"))
+        bail!(
+            "the certificates could not be installed on these nodes; run the command again when the nodes are up\n{}",
+            problems.join("\n")
+        )
     }
 }
 
@@ -304,21 +308,22 @@ fn left_under(sealed: &BTreeMap<String, SealedTexts>) -> String {
         let SealedTexts { objects, superseded, access_keys, example, .. } = found;
         let example = example.as_ref().map_or_else(String::new, |example| format!(" such as {example}"));
         format!(
-            "{datacenter}: {objects} objects and uploads{example}, {superseded} replaced versions, {access_keys} access \
-             keys"
+            "{datacenter}: {objects} objects and uploads{example}, {superseded} replaced versions, {access_keys} \
+             access keys"
         )
     });
     let advice = match has_objects(sealed) {
         true => {
-            "copy these objects onto themselves (`aws s3 cp` with the same source and target), delete their old versions"
+            "copy these objects onto themselves (`aws s3 cp` with the same source and target), delete their old \
+             versions"
         }
         false => {
-            "replaced versions are removed when all datacenters have their successors, and writes that lost a \
-                  conflict after a week or with their objects (`meridian replication conflicts`); wait"
+            "replaced versions are removed when all datacenters have their successors; writes that lost a conflict \
+             (`meridian replication conflicts`) are removed after a week, or with their objects; wait"
         }
     };
     let lines: Vec<String> = lines.collect();
-    format!("the oldest cluster key is still needed\n{}\n{advice}, and give the command again", lines.join("\n"))
+    format!("the oldest cluster key is still needed\n{}\n{advice}, and run the command again", lines.join("\n"))
 }
 
 fn sign(authority: &Authority, (place, public_key): (NodePlace, String), days: u32) -> Result<NewCertificate> {
@@ -369,11 +374,12 @@ impl CaDirectory {
 
     /// Makes the next CA the current one.
     fn take_next(&self, trusted: &str) -> Result<()> {
-        // In this order an interruption leaves a key whose certificate is trusted.
+        // Trust the new certificate before replacing the key. Then `ca.key` belongs to a trusted certificate even if
+        // the command is interrupted.
         self.trust(trusted)?;
         write_atomically(&self.path.join("ca.key"), self.read("next.key")?.as_bytes())?;
-        std::fs::remove_file(self.path.join("next.pem")).context("end the change of the CA")?;
-        std::fs::remove_file(self.path.join("next.key")).context("end the change of the CA")
+        std::fs::remove_file(self.path.join("next.pem")).context("finish the CA rotation")?;
+        std::fs::remove_file(self.path.join("next.key")).context("finish the CA rotation")
     }
 
     /// The certificate of the present CA alone.

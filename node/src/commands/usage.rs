@@ -9,7 +9,7 @@ use super::short_bytes;
 use crate::cli::Limit;
 use crate::client::AdminClient;
 
-/// The cells of usage and quota: objects, size, quota.
+/// The column headers for the values that `cells` returns.
 pub(super) const HEADER: [&str; 3] = ["OBJECTS", "SIZE", "QUOTA"];
 
 pub(super) fn cells(usage: Option<&UsageInfo>, quota: &QuotaInfo) -> [String; 3] {

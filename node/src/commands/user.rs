@@ -140,7 +140,7 @@ async fn policy(
         }
         PolicyCommand::Delete { name, policy } => {
             let done: Value = client.send(Method::DELETE, &path(&name, &policy), NO_BODY).await?;
-            show(connection, &done, || format!("{name} has policy {policy} no more."))
+            show(connection, &done, || format!("{name} no longer has policy {policy}."))
         }
     }
 }
@@ -168,7 +168,7 @@ pub async fn group(connection: &ConnectionArgs, command: GroupCommand) -> Result
         }
         GroupCommand::Remove { name, user } => {
             let done: Value = client.send(Method::DELETE, &member(&name, &user), NO_BODY).await?;
-            show(connection, &done, || format!("User {user} is in group {name} no more."))
+            show(connection, &done, || format!("User {user} is no longer in group {name}."))
         }
         GroupCommand::Policy { command } => policy(connection, &client, "groups", command).await,
     }

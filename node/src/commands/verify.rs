@@ -62,7 +62,7 @@ fn runs(listing: &VerificationListing, volume: Option<u32>) -> impl Iterator<Ite
 /// Prints what is damaged or missing, and which nodes do not report. Prints nothing if all is well.
 pub fn say_damage(listing: &VerificationListing) -> Result<()> {
     for (node, reason) in &listing.silent {
-        say(format!("{node} does not say what is damaged on it: {reason}"))?;
+        say(format!("{node} did not send a damage report: {reason}"))?;
     }
     for node in &listing.nodes {
         for volume in &node.missing_volumes {
@@ -104,8 +104,8 @@ pub fn progress(listing: &VerificationListing) -> Option<String> {
     let late =
         if is_late { format!("; {} is late: its disk is too slow or too busy", latest.node) } else { String::new() };
     Some(format!(
-        "verification: {percent} % of this round is done; all data was written or verified within the last {age} (limit \
-         {period}){late}"
+        "verification: {percent} % of this round is done; all data was written or verified within the last {age} \
+         (limit {period}){late}"
     ))
 }
 

@@ -21,10 +21,11 @@ const SAMPLED_PERCENT: f64 = 1.0;
 pub struct TracesSection {
     /// `http://` or `https://`, without a path.
     pub endpoint: String,
-    /// The share of requests that are traced, 0 to 100. A request whose `traceparent` is sampled always is.
+    /// The share of requests that are traced, 0 to 100. A request whose `traceparent` has the sampled flag is always
+    /// traced.
     #[serde(default = "sampled_percent")]
     pub sampled_percent: f64,
-    /// The authorities of the receiver's certificate, in PEM form; relative to this file.
+    /// CA certificates that verify the receiver, in PEM form; relative to this file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
 }

@@ -26,10 +26,11 @@ pub struct WebhookSection {
     pub name: String,
     /// `http://` or `https://`.
     pub url: String,
-    /// A file with a header that is sent with each request, readable by its owner only; relative to this file.
+    /// A file with one HTTP header, which is sent with each request. The file must be readable by its owner only. The
+    /// path is relative to `node.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub header: Option<PathBuf>,
-    /// The authorities of the receiver's certificate, in PEM form; relative to this file. Default: the system's.
+    /// CA certificates that verify the receiver, in PEM form; relative to this file. Default: the system's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
 }

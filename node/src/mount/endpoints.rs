@@ -21,8 +21,8 @@ use crate::client::UsageError;
 use crate::output::remark;
 use crate::tls_client::{HttpClient, http_client};
 
-/// Timeout of the response to a request with a part as its body, and of each piece of the response. A long copy sends
-/// spaces until it has ended.
+/// Timeout for the response headers, including the upload of one part, and for each piece of the response body. A long
+/// copy does not time out, because the server sends spaces until it ends.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 /// The longest response: a listing, or a block of a file.
 const RESPONSE_SIZE_MAX: usize = 64 << 20;

@@ -1,4 +1,4 @@
-//! The requests of the kernel (FUSE), each as a task that ends with its response.
+//! Handles FUSE requests from the kernel. Each request runs as a task, which sends the response.
 //!
 //! This module makes no decisions; `mounted` implements the operations. The kernel checks permissions
 //! (`default_permissions`) and caches attributes and names for `CACHED`.
@@ -24,10 +24,10 @@ use crate::mount::mounted::{Mounted, NAME_LENGTH_MAX, NewAttributes, Node};
 /// How long the kernel may use attributes and names without a new request. Another mount's changes are seen after that,
 /// and at once when a file is opened.
 const CACHED: Duration = Duration::from_secs(1);
-/// The number of an entry that the kernel has not looked up.
+/// The inode number for a directory entry that the kernel has not looked up.
 const UNKNOWN: INodeNo = INodeNo(0xffff_ffff);
 const FIRST: Generation = Generation(0);
-/// The unit of `st_blocks`, and the one of `df`.
+/// The unit of `st_blocks`. `SPACE_UNIT` is the block size that `df` sees.
 const BLOCK_SIZE: u64 = 512;
 const SPACE_UNIT: u32 = 4096;
 const NS_PER_S: i128 = 1_000_000_000;
@@ -35,7 +35,7 @@ const NS_PER_S: i128 = 1_000_000_000;
 const LOCK_DELAY_MIN: Duration = Duration::from_millis(20);
 const LOCK_DELAY_MAX: Duration = Duration::from_millis(500);
 
-// Values of Linux.
+// Linux constants.
 const O_EXCL: i32 = 0o200;
 const O_TRUNC: i32 = 0o1000;
 const O_APPEND: i32 = 0o2000;
@@ -45,7 +45,8 @@ const RENAME_NOREPLACE: u32 = 1;
 const XATTR_CREATE: i32 = 1;
 const XATTR_REPLACE: i32 = 2;
 const TYPE_MASK: u32 = 0o170_000;
-/// Other extended attributes have a meaning for the kernel, which this store does not know.
+/// Only this namespace of extended attributes is supported. The others have kernel semantics that this store does not
+/// implement.
 const USER_NAMES: &str = "user.";
 
 pub struct FileSystem {
@@ -119,7 +120,7 @@ fn attr_of(node: &Node) -> FileAttr {
         crtime: modified,
         kind: kind_of(attributes.kind),
         perm: attributes.permissions as u16,
-        nlink: u32::from(!node.is_deleted), // of a directory: it does not count its subdirectories
+        nlink: u32::from(!node.is_deleted), // a directory does not count its subdirectories
         uid: attributes.uid,
         gid: attributes.gid,
         rdev: attributes.device,
@@ -292,7 +293,8 @@ impl Filesystem for FileSystem {
         });
     }
 
-    // The library would log a warning for each of these three.
+    // `link`, `ioctl` and `fallocate` are not supported. The default implementations in `fuser` would log a warning for
+    // each call.
     fn link(&self, _: &Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
         reply.error(Errno::EPERM);
     }
@@ -570,19 +572,21 @@ impl Filesystem for FileSystem {
             if kind.is_none() {
                 return reply.ok();
             }
-            // The previous holder may have written in another mount. The kernel waits for reads that are in progress.
+            // Invalidate the page cache, because the previous lock holder may have written in another mount. The call
+            // blocks until running reads have finished.
             let dropping = move || kernel.get().map_or(Ok(()), |kernel| kernel.inval_inode(number, 0, 0));
             match tokio::task::spawn_blocking(dropping).await {
                 Ok(Ok(())) => reply.ok(),
-                failure => reply.error(errno(&FileError::Failed(format!("the kernel keeps its cache: {failure:?}")))),
+                failure => reply.error(errno(&FileError::Failed(format!("invalidate the page cache: {failure:?}")))),
             }
         };
         self.tasks.spawn_on(task, &self.runtime);
     }
 }
 
-/// Whether a process has a signal that is pending until it returns from the kernel. Without this check, a process that
-/// waits for a lock could not be terminated. The library does not forward the kernel's own interrupt message.
+/// Whether a process has a pending signal. The signal is not delivered until its system call returns. Without this
+/// check, a process that waits for a lock could not be terminated. The library does not forward the kernel's own
+/// interrupt message.
 fn has_signal(process: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let signals = |name: &str| {

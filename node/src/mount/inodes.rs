@@ -11,13 +11,13 @@ pub const ROOT: u64 = 1;
 struct Node {
     /// `None`: the file was deleted, and is still open or known.
     path: Option<String>,
-    /// How often the kernel has been given the number and not forgotten it.
+    /// The kernel's reference count: lookups minus forgets.
     lookups: u64,
     /// The size that the kernel has cached, in bytes.
     size: u64,
     /// The kernel has to look the file up again before it opens it.
     is_refused: bool,
-    /// The number of the last change by this mount.
+    /// The value of `Inodes::changes` when this mount last changed the file.
     changed: u64,
     /// When this mount has last changed the entries of the directory; nanoseconds since 1970.
     entries_ns: Option<i128>,
@@ -65,7 +65,7 @@ impl Inodes {
         self.by_path.get(path).copied()
     }
 
-    /// The number of a path that is passed to the kernel.
+    /// Returns the inode number of a path, allocating one if needed, and counts one lookup by the kernel.
     pub fn look_up(&mut self, path: &str) -> u64 {
         let number = self.by_path.get(path).copied().unwrap_or_else(|| {
             self.by_path.insert(path.to_owned(), self.next);
@@ -101,7 +101,7 @@ impl Inodes {
         !node.is_refused
     }
 
-    /// The entries of a directory were changed at this time; `None`: the stored time of the directory counts.
+    /// Records when the entries of a directory changed. With `None`, the stored modification time applies again.
     pub fn note_entries(&mut self, number: u64, now_ns: Option<i128>) {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.entries_ns = now_ns;
@@ -152,7 +152,7 @@ impl Inodes {
         self.nodes.get(&number).is_some_and(|node| node.changed > changes)
     }
 
-    /// The kernel has forgotten a number `count` times.
+    /// Drops `count` of the kernel's references to an inode. The inode is removed with its last reference.
     pub fn forget(&mut self, number: u64, count: u64) {
         let Some(node) = self.nodes.get_mut(&number).filter(|_| number != ROOT) else { return };
         node.lookups = node.lookups.saturating_sub(count);

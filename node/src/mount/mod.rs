@@ -38,7 +38,8 @@ use crate::tls_client::read_ca;
 const DEVICE: &str = "/dev/fuse";
 /// How long programs may continue to use the files after a signal to stop.
 const USERS_DEADLINE: Duration = Duration::from_secs(30);
-/// What the kernel reads ahead of a sequential reader. Its default, 128 KiB, is also the size of each request then.
+/// The kernel's read-ahead for sequential reads. The default of 128 KiB would also limit each read request to that
+/// size.
 const READ_AHEAD_KIB: u32 = 4096;
 /// Written to standard output when the mount is ready.
 const READY: &str = "mounted";
@@ -52,7 +53,7 @@ const SECRET_KEY_VARIABLE: &str = "MERIDIAN_SECRET_KEY";
 pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<ExitCode> {
     check_fuse()?;
     if !args.directory.is_dir() {
-        bail!(UsageError(format!("{}: is no directory; create it first", args.directory.display())));
+        bail!(UsageError(format!("{}: is not a directory; create it first", args.directory.display())));
     }
     if args.background {
         return in_background();
@@ -83,7 +84,7 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
     let ended = match ended {
         Some(ended) => Some(ended),
         None => {
-            mounted.commit_all().await; // most of it is stored before the kernel lets go of the files
+            mounted.commit_all().await; // store as much as possible before unmounting
             let directory = args.directory.clone();
             // The kernel may send requests meanwhile, which this runtime responds to.
             tokio::task::spawn_blocking(move || unmount(&mut unmounter, &directory)).await??;
@@ -106,8 +107,8 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Unmounts the directory. If programs use it, the name is free at once, and the mount ends when they have closed its
-/// files.
+/// Unmounts the directory. If it is busy, it is detached at once (lazy unmount), and the mount ends when all its files
+/// are closed.
 fn unmount(unmounter: &mut SessionUnmounter, directory: &Path) -> Result<()> {
     let Err(error) = unmounter.unmount() else { return Ok(()) };
     let detached = Command::new("umount").arg("--lazy").arg(directory).status();
@@ -118,7 +119,8 @@ fn unmount(unmounter: &mut SessionUnmounter, directory: &Path) -> Result<()> {
         .with_context(|| format!("unmount {}; end the programs that use it, then run umount", directory.display()))
 }
 
-/// Only root may do this, and not in every container. Without a larger read-ahead, sequential reads are slower.
+/// Raises the kernel's read-ahead for the mount. Only root may do this, and some containers forbid it. Without a larger
+/// read-ahead, sequential reads are slower.
 fn raise_read_ahead(directory: &Path) {
     let Ok(device) = std::fs::metadata(directory).map(|found| found.dev()) else { return };
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));

@@ -26,18 +26,18 @@ use tokio::sync::Notify;
 use crate::mount::inodes::{Inodes, path_below};
 use crate::mount::renames::{Renames, is_within};
 
-/// A key for a file that was deleted while it was open.
+/// The key prefix for files that were deleted while they were open.
 const DELETED_PREFIX: &str = ".meridian/deleted/";
 /// Capacity that is shown for a bucket without a quota.
 const UNLIMITED_BYTES: u64 = 1 << 50;
-/// Bytes of one name.
+/// Maximum length of a file name, in bytes.
 pub const NAME_LENGTH_MAX: usize = 255;
 /// How often idle files are looked for while writers wait for memory.
 const RELIEVE_EVERY: Duration = Duration::from_millis(100);
 /// New entries of a directory with this permission bit get its group.
 const SETGID: u32 = 0o2000;
-/// An open file that is larger is not copied when it is replaced. For other mounts, its name then briefly does not
-/// exist.
+/// When a rename replaces an open file, that file is first copied to a reserved key. Above this size it is moved
+/// instead, so other mounts briefly find no file with its name.
 const COPIED_SIZE_MAX: u64 = 1 << 30;
 
 /// A file with handles.
@@ -96,7 +96,7 @@ struct OpenDirectory {
 pub struct Listing {
     pub path: String,
     pub entries: Vec<Entry>,
-    /// The number of this mount's changes that the listing is guaranteed to include.
+    /// This mount's change counter before the listing was read. The listing includes all changes up to this value.
     changes: u64,
 }
 
@@ -181,7 +181,7 @@ impl Mounted {
         self.node(number, content.attributes(), content.size())
     }
 
-    /// A file or directory that the kernel will know by a number.
+    /// Looks up a name in a directory, and gives the kernel a reference to its inode.
     pub async fn look_up(&self, parent: u64, name: &str) -> Result<Node, FileError> {
         let path = self.path_in(parent, name)?;
         let number = self.inodes.lock().number(&path);
@@ -196,7 +196,7 @@ impl Mounted {
         }
     }
 
-    /// Gives a path a number.
+    /// Assigns an inode number to a path, and counts one lookup.
     fn known(&self, path: &str, found: Found) -> Node {
         let number = self.inodes.lock().look_up(path);
         self.node(number, found.attributes, found.size)
@@ -331,7 +331,8 @@ impl Mounted {
         content.refresh(self.tree.find(&path)).await
     }
 
-    /// Creates a file and opens it. `is_new`: it must not exist; `is_cut`: its content is removed if it does.
+    /// Creates a file and opens it. With `is_new` (`O_EXCL`) the file must not exist. With `is_cut` (`O_TRUNC`) an
+    /// existing file is truncated.
     pub async fn create(
         &self,
         (parent, name): (u64, &str),
@@ -464,7 +465,7 @@ impl Mounted {
         }
     }
 
-    /// Makes a file durable. A deleted file, which ends with this mount, has nothing to keep.
+    /// Makes a file durable. Does nothing for a deleted file, because its content is discarded when it is closed.
     pub async fn commit(&self, number: u64) -> Result<(), FileError> {
         let content =
             self.open.lock().get(&number).filter(|file| file.deleted.is_none()).map(|f| Arc::clone(&f.content));
@@ -483,7 +484,7 @@ impl Mounted {
             Err(_) => Ok(()),
         };
         if let Err(error) = unlocked {
-            tracing::warn!(%error, "locks of a closed file could not be released; they end by themselves");
+            tracing::warn!(%error, "locks of a closed file could not be released; they will expire");
         }
         committed
     }
@@ -507,7 +508,8 @@ impl Mounted {
             self.note_entries(parent);
             return Ok(());
         };
-        // Programs may continue to use an open file, unless it has failed.
+        // Programs may continue to use a deleted file that is open, so it moves to a reserved key. If its commit fails,
+        // the file must still be deleted: the second `hold` does not commit a failed file.
         let mut file = match content.hold().await {
             Ok(file) => file,
             Err(_) => content.hold().await?,
@@ -571,7 +573,7 @@ impl Mounted {
             let files = files.filter(|(_, path, _)| is_within(path, &old) || *path == new);
             files.map(|(number, path, file)| (number, path, Arc::clone(&file.content))).collect()
         };
-        // In the order of their numbers, so that two renames do not wait for each other.
+        // Lock the files in the order of their inode numbers, so that two renames can't deadlock.
         let mut held = Vec::with_capacity(concerned.len());
         for (number, path, content) in &concerned {
             held.push((*number, path, content.hold().await?));
@@ -581,7 +583,8 @@ impl Mounted {
         let (client, bucket) = (self.tree.client(), self.tree.bucket());
         let is_large = concerned.iter().any(|(_, path, content)| *path == new && content.size() > COPIED_SIZE_MAX);
         if let Some((_, _, file)) = replaced {
-            // A copy, because the name must lead to one of the two files at any time.
+            // Copy the replaced file instead of moving it, so that the name always refers to the old or the new file.
+            // Large files are the exception.
             let key = deleted_key();
             let saved = match is_large {
                 true => client.rename(bucket, file.key(), &key, false).await,
@@ -629,8 +632,8 @@ impl Mounted {
         handle
     }
 
-    /// The entries of an open directory. `is_start`: the caller begins with the first entry, and sees the current
-    /// entries.
+    /// The entries of an open directory. With `is_start` the caller reads from the first entry, so the directory is
+    /// listed again.
     pub async fn listing(&self, handle: u64, is_start: bool) -> Result<Arc<Listing>, FileError> {
         let (number, known) = {
             let directories = self.directories.lock();
@@ -649,8 +652,8 @@ impl Mounted {
         Ok(listing)
     }
 
-    /// An entry that the kernel will know by a number; `None` if it was deleted meanwhile. For an entry that this mount
-    /// has changed since the directory was read, the listing is not used.
+    /// Gives the kernel a reference to the inode of a listed entry; `None` if it was deleted meanwhile. For an entry
+    /// that this mount has changed since the directory was read, the listing is not used.
     pub async fn entry(&self, listing: &Listing, entry: &Entry) -> Option<Node> {
         let path = path_below(&listing.path, &entry.name);
         let number = self.inodes.lock().number(&path);
@@ -680,7 +683,7 @@ impl Mounted {
         Ok((total, total - used))
     }
 
-    /// Commits files that hold memory and are not in use, as long as writers wait for it. Never returns.
+    /// While writers wait for buffer memory, commits idle files to free their buffers. Never returns.
     pub async fn relieve(&self, pressure: &Notify) {
         loop {
             pressure.notified().await;
@@ -690,7 +693,7 @@ impl Mounted {
                     // Each commit runs in its own task, because one may wait for memory that the others hold.
                     tokio::spawn(async move {
                         if let Err(error) = content.commit_if_idle().await {
-                            tracing::warn!(%error, "a file that was not written for a while could not be stored");
+                            tracing::warn!(%error, "an idle file could not be stored");
                         }
                     });
                 }

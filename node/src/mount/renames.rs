@@ -1,4 +1,4 @@
-//! Keeps files from being opened while they are renamed: they would keep their old keys.
+//! Delays the opening of a file while it is being renamed. Otherwise the open file would keep its old key.
 
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 
@@ -39,7 +39,8 @@ impl Renames {
         let mut paths = self.paths.subscribe();
         loop {
             let guard = self.opening.read().await;
-            // A rename changes the path before it ends, so the list is read first.
+            // Read the list before the path. A rename updates the path before it leaves the list, so in the other order
+            // an outdated path could pass the check.
             let renamed = paths.borrow_and_update().clone();
             let path = path()?;
             if !renamed.iter().any(|renamed| is_within(&path, renamed)) {
@@ -75,7 +76,7 @@ mod tests {
         let opening = |path: &'static str| renames.opening(move || Ok::<_, ()>(path.to_owned())).boxed();
         let opened = opening("a/b").await;
         let mut beginning = renames.begin(["a", "c"]).boxed();
-        assert!((&mut beginning).now_or_never().is_none(), "a file is being opened");
+        assert!((&mut beginning).now_or_never().is_none(), "a rename must wait for a running open");
         drop(opened);
         let renaming = beginning.await;
         let mut waiting = opening("a/b");

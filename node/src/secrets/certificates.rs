@@ -31,7 +31,7 @@ use crate::init::write_atomically;
 /// The name of the file in the data directory.
 const FILE: &str = "certificate";
 const FORMAT: u8 = 2;
-/// The most authorities that are remembered; the oldest is forgotten first.
+/// Maximum number of signing CAs that are remembered; the oldest is forgotten first.
 const SIGNERS_MAX: usize = 64;
 /// The gossip key; its value is in milliseconds since the Unix epoch.
 const EXPIRY_KEY: &str = "certificate_expires_ms";
@@ -149,12 +149,12 @@ impl NodeCertificate {
         };
         let (retired, accepted): (Vec<_>, Vec<_>) = authorities(authorities_pem)?.into_iter().partition(is_retired);
         if !retired.is_empty() {
-            tracing::warn!(count = retired.len(), "a request names authorities that were retired; they stay so");
+            tracing::warn!(count = retired.len(), "ignoring retired CA certificates in a request");
         }
         let authorities: String = accepted.into_iter().map(|(_, pem)| pem).collect();
         let new = Identity::from_pem(&authorities, &certificate, &key)?;
         new.check_name(&self.server_name)?;
-        // The other nodes trust the authorities that this node has trusted until now.
+        // The new certificate must also be valid under the previous CAs, because the other nodes may trust only those.
         Identity::from_pem(&self.identity.authorities_pem(), &certificate, &key)?
             .check_name(&self.server_name)
             .context("the nodes trust another CA: use the newest copy of the cluster directory")?;
@@ -303,11 +303,11 @@ mod tests {
         held.install(ca, &signed(&other, "dc-a-1")).unwrap_err();
         held.install(other.certificate_pem(), "").unwrap_err();
         held.install(other.certificate_pem(), &signed(&other, "dc-a-1")).unwrap_err();
-        assert_eq!(held.identity.version(), 1, "nothing has changed");
+        assert_eq!(held.identity.version(), 1, "a refused install must change nothing");
         let new = signed(&authority, "dc-a-1");
         held.install(&format!("{ca}{}", other.certificate_pem()), &new).unwrap();
         assert_eq!(load().identity.certificate_pem(), new);
-        assert!(held.install(ca, &new).is_err(), "the key was used");
+        assert!(held.install(ca, &new).is_err(), "a key must not be used for a second install");
 
         // The first CA is retired. A recorded request does not bring it back, also after a restart.
         let both = format!("{ca}{}", other.certificate_pem());
@@ -323,6 +323,6 @@ mod tests {
         }
 
         let by_hand = configure();
-        assert_eq!(load().identity.certificate_pem(), by_hand, "what the operator installs later counts");
+        assert_eq!(load().identity.certificate_pem(), by_hand, "the operator's newer certificate must win");
     }
 }

@@ -39,7 +39,8 @@ const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a node calls another node when nothing has changed.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
-/// The same interval while the node has not reached any other node, and may have missed a version that is in use.
+/// The shorter interval that applies while the node can't reach any other node. It may then have missed a version that
+/// is in use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state of a node's secrets.
@@ -152,7 +153,7 @@ impl SecretExchange {
         let _ = tokio::time::timeout(START_WAIT_MAX, self.exchange_all()).await;
     }
 
-    /// Calls one node after the other, for as long as it is polled.
+    /// Exchanges versions with the other nodes in turn. Runs until the future is dropped.
     pub async fn follow(self) {
         let (keys, mut failures) = (self.0.keeper.cluster_keys(), 0);
         for turn in 0_usize.. {
@@ -166,7 +167,7 @@ impl SecretExchange {
             match self.exchange(datacenter, node).await {
                 Ok(_) => failures = 0,
                 Err(reason) => {
-                    tracing::debug!(node = %node.name, reason, "secrets are not compared");
+                    tracing::debug!(node = %node.name, reason, "the exchange of secrets failed");
                     failures += 1;
                     if failures >= others.len() {
                         keys.set_may_be_outdated(true);
@@ -297,7 +298,7 @@ impl SecretExchange {
     async fn install_here(&self, authorities_pem: String, certificate_pem: String) -> Result<()> {
         let inner = Arc::clone(&self.0);
         tokio::task::spawn_blocking(move || inner.certificate.install(&authorities_pem, &certificate_pem)).await??;
-        tracing::info!("this node has a new certificate or trusts other authorities");
+        tracing::info!("installed a new node certificate or new CA certificates");
         Ok(())
     }
 
@@ -370,7 +371,7 @@ fn place(datacenter: &Datacenter, node: &Member) -> NodePlace {
 
 fn in_words(status: &Status) -> String {
     match status.code() {
-        Code::Unimplemented => "its release can't do that; upgrade it".to_owned(),
+        Code::Unimplemented => "its release does not support this; upgrade it".to_owned(),
         Code::Unavailable | Code::DeadlineExceeded => "does not respond".to_owned(),
         _ => status.message().to_owned(),
     }

@@ -113,7 +113,7 @@ impl SecretKeeper {
             return Ok(versions);
         }
         if versions.len() > VERSIONS_MAX {
-            bail!("there are {VERSIONS_MAX} versions of secrets, which is the most");
+            bail!("the limit of {VERSIONS_MAX} versions of secrets has been reached");
         }
         let parts = self.0.parts(&versions)?;
         write_atomically(&self.0.file, &versions.encode()).context("store the cluster's secrets")?;
@@ -167,7 +167,8 @@ impl Inner {
             let ends_unix_ms = versions.ends_unix_ms(SecretKind::Admin, version);
             Ok(AdminKey { access_key: access_key.to_owned(), secret_key: SecretKey::new(secret_key), ends_unix_ms })
         };
-        // Other gossip keys end immediately. Only clients need time to learn their new keys.
+        // A gossip key with an end time is dropped at once. Only the administrator's keys overlap, because clients need
+        // time to switch.
         let has_ended = |(version, _): &(u32, &str)| versions.ends_unix_ms(SecretKind::Gossip, *version).is_some();
         let gossip = of(SecretKind::Gossip).into_iter().filter(|version| !has_ended(version));
         Ok(Parts {

@@ -91,8 +91,8 @@ pub async fn change(
 ) -> Result<SealedReport> {
     if level < LEVEL {
         bail!(
-            "secrets rotate from feature level {LEVEL} on, and this node knows only of level {level} in all \
-             datacenters; upgrade all nodes, and check that every datacenter can be reached"
+            "rotating secrets needs feature level {LEVEL} in all datacenters, but only level {level} is \
+             confirmed; upgrade all nodes, and check that every datacenter can be reached"
         );
     }
     let report = match step {
@@ -137,8 +137,8 @@ pub async fn change(
     Ok(SealedReport { sealed: hex::encode(sealed) })
 }
 
-/// Continues with a version that is not in use yet, or makes one. The administrator's keys are always new: an
-/// administrator who should lose access may have made the unused ones, and knows them.
+/// Reuses a pending version, or creates one. Pending keys of the administrator are never reused, because the person who
+/// is being locked out may have created them.
 async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepReport> {
     exchange.exchange_all().await; // another node may know of one
     let pending = exchange.keeper().versions().pending(kind).filter(|_| kind != SecretKind::Admin);
@@ -174,8 +174,8 @@ async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool
     let behind = may_seal_under(&responses, version);
     if !behind.is_empty() {
         bail!(
-            "{}: not known to use a newer cluster key, and what they encrypt under version {version:08x} could not be read \
-             any more; start these nodes or remove them (`meridian node remove`), and give the command again",
+            "{}: not known to use a newer cluster key; data that they encrypt under version {version:08x} would become \
+             unreadable; start these nodes or remove them (`meridian node remove`), and run the command again",
             behind.join(", ")
         );
     }

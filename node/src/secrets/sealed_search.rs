@@ -30,8 +30,8 @@ pub struct SealedSearch {
 }
 
 struct Search {
-    /// Identifies the search. A task of an earlier search must not add to this one, because it has read other
-    /// partitions.
+    /// Identifies the search. A task of an earlier search must not add to this one, because its progress through the
+    /// partitions is different.
     number: u64,
     version: u32,
     found: Result<SealedTexts, String>,

@@ -1,11 +1,11 @@
 //! Which versions of a secret exist, and which one is in use: a set that every node merges with the sets of other
 //! nodes.
 //!
-//! A version goes through `new` (nodes get it), `used` (new ciphertexts refer to it) and, where older ones end,
-//! `ended`. Version 0 is the secret that `meridian init` made; it has an entry here only after it has ended. Other
-//! versions have random numbers, because two datacenters may rotate at the same time.
+//! A version goes through `new` (nodes get it), `used` (new ciphertexts refer to it) and `ended` (after a rotation that
+//! expires older versions). Version 0 is the secret that `meridian init` made; it has an entry here only after it has
+//! ended. Other versions have random numbers, because two datacenters may rotate at the same time.
 //!
-//! A cluster key ends when it is retired. Then only the part that verifies blob ids remains of it.
+//! A cluster key ends when it is retired. Only the derived key that verifies blob ids is then kept.
 //!
 //! Pure. Invariants: merging is commutative and idempotent, so that the order of messages does not matter; a version
 //! never gets another value; the one in use never ends, even if two rotations run at the same time.
@@ -18,10 +18,10 @@ use meridian_sigv4::ClusterKey;
 use meridian_types::{RecordError, RecordKind, decode_record, encode_record};
 use serde::{Deserialize, Serialize};
 
-/// The most versions of all secrets together. They are kept for ever, because old ciphertexts refer to them.
+/// Maximum number of versions of all secrets together. They are kept for ever, because old ciphertexts refer to them.
 pub const VERSIONS_MAX: usize = 1000;
 const FORMAT: u8 = 1;
-/// The prefix of the remainder of a retired cluster key.
+/// The prefix of a retired cluster key's value. The key that verifies blob ids follows it.
 pub const BLOB_IDS: &str = "blob-ids:";
 
 /// One version of a secret. Times are in milliseconds since the Unix epoch.
@@ -30,7 +30,7 @@ pub struct RotatedSecret {
     pub kind: SecretKind,
     pub version: u32,
     /// Empty for version 0, which is in `secrets.toml`. For the administrator, it is `ACCESS_KEY:SECRET_KEY`. For a
-    /// retired cluster key, it is `BLOB_IDS` followed by the remainder of the key.
+    /// retired cluster key, it is `BLOB_IDS` followed by the key that verifies blob ids.
     pub value: String,
     pub created_unix_ms: u64,
     pub used_since_unix_ms: Option<u64>,
@@ -206,9 +206,9 @@ mod tests {
         assert_eq!((versions.in_use(KIND), versions.pending(KIND)), (7, None));
         assert_eq!((versions.replaced_unix_ms(KIND, 0), versions.replaced_unix_ms(KIND, 7)), (Some(20), None));
         versions.merge([new(3, 30)]);
-        assert_eq!(versions.replaced_unix_ms(KIND, 3), None, "it is not used yet");
+        assert_eq!(versions.replaced_unix_ms(KIND, 3), None, "an unused version can't have been replaced");
         versions.use_version((KIND, 3), 15, Some(99));
-        assert_eq!(versions.in_use(KIND), 3, "although the clock went back");
+        assert_eq!(versions.in_use(KIND), 3, "the last switch must win even if the clock went back");
         assert_eq!(versions.replaced_unix_ms(KIND, 7), Some(21));
         assert_eq!([0, 7, 3].map(|version| versions.ends_unix_ms(KIND, version)), [Some(99), Some(99), None]);
         assert_eq!(versions.in_use(SecretKind::ClusterKey), 0);
@@ -263,7 +263,7 @@ mod tests {
         let (mut left, mut right) = (one.clone(), other.clone());
         assert!(left.merge(other) && right.merge(one));
         assert_eq!(left, right);
-        assert!(!left.merge(right), "nothing is new");
+        assert!(!left.merge(right), "a repeated merge must report no change");
         assert_eq!((left.in_use(KIND), left.ends_unix_ms(KIND, 2)), (2, None));
         assert_eq!((left.ends_unix_ms(KIND, 0), left.ends_unix_ms(KIND, 1)), (Some(40), Some(50)));
     }

@@ -1,5 +1,5 @@
-//! Second phase of a node's start: it joins the raft groups of its datacenter, with gossip and the replicas of volumes,
-//! which the control group needs.
+//! Second phase of a node's start: it joins the raft groups of its datacenter. It also starts gossip and volume
+//! replication, because the control group needs them.
 //!
 //! Invariants: the node queries the clocks of its peers, and its last boot that they have recorded, before it stamps,
 //! votes or appends (rollback-detected, stamps-below-durable-bound); volumes and logs of a restored disk are renewed
@@ -109,7 +109,8 @@ impl Consensus {
             boot::confirm((&mut config, &mut map), links_to, clock, (&mut identity, &disk)).await?;
         let config = &config;
         links.set(&config.datacenter)?;
-        // secrets-reach-all-first: before gossip too, whose key may have been replaced while this node was away.
+        // secrets-reach-all-first: fetch new secrets before gossip starts, because the gossip key may have been rotated
+        // while this node was down.
         secrets.set_nodes(map.accepted());
         secrets.catch_up().await;
         disk.confirmed();

@@ -21,7 +21,7 @@ pub(super) async fn plan(control: Control, meta: Meta) {
     loop {
         tokio::time::sleep(PLAN_INTERVAL).await;
         if let Err(error) = step(&control, &meta, &mut settled).await {
-            tracing::warn!(%error, "the raft groups do not change yet");
+            tracing::warn!(%error, "the raft group plan could not be updated; retrying");
         }
     }
 }
@@ -34,7 +34,7 @@ async fn step(control: &Control, meta: &Meta, settled: &mut u64) -> Result<(), C
             return Ok(());
         }
     }
-    // A lost node can keep a group from ever reaching its plan.
+    // Wait until the current plan is carried out, unless it includes a lost node. Such a plan may never complete.
     let is_reached = control.has_reached(&work.current).await && meta.has_reached(&work.current).await;
     if !is_reached && !work.names_lost {
         return Ok(());

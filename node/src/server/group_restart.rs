@@ -1,11 +1,11 @@
 //! Restarts the raft groups of a datacenter from its only surviving node (`explicit-restart`). The node is stopped
 //! during the restart.
 //!
-//! 1. The other datacenters say what they have of this one's logs and volumes, and of their own logs. If one can't be
-//!    reached, the operator decides whether to go on without it. If the next entries of a log are nowhere any more,
-//!    the command is refused.
+//! 1. The other datacenters report how much they have of this datacenter's logs and volumes, and of their own logs.
+//!    If one can't be reached, the operator decides whether to continue without it. The command fails if this node
+//!    needs log entries that no datacenter has any more.
 //! 2. All groups get this node as their only member, and the lost nodes are given up, in one batch.
-//! 3. Each partition takes back the entries that only other datacenters have.
+//! 3. Each partition fetches the entries that only other datacenters have.
 //!
 //! Invariants: nothing changes before the first step has ended; the node does not start until the last step has ended.
 
@@ -64,7 +64,7 @@ pub struct RestartReport {
     pub partitions: Vec<PartitionReport>,
     /// Volumes without a copy in this datacenter.
     pub volumes: Vec<VolumeReport>,
-    /// Everything written to these volumes up to here is in other datacenters; `None` if there are none.
+    /// Other datacenters have everything that was written to `volumes` up to this time; `None` if `volumes` is empty.
     pub bytes_until_ms: Option<u64>,
     /// What could not be compared or taken back.
     pub problems: BTreeSet<String>,
@@ -84,13 +84,13 @@ pub struct PartitionReport {
 pub struct VolumeReport {
     pub volume: u32,
     pub code: String,
-    /// `None` if the volume had not ended.
+    /// `None` if the volume was not sealed.
     pub length: Option<u64>,
     /// The length of the longest copy in another datacenter.
     pub kept: u64,
 }
 
-/// Refuses to start a node whose groups are changed in part.
+/// Refuses to start a node on which a restart of the groups was interrupted.
 ///
 /// # Errors
 /// An error that explains how to continue.
@@ -104,8 +104,8 @@ pub(super) fn check_finished(data: &Path) -> Result<()> {
 /// Restarts the groups, or reports what would be lost.
 ///
 /// # Errors
-/// `UsageError` if nodes are left or respond; if another datacenter does not respond, or no longer has the entries that
-/// follow a log on this node. Nothing has changed then.
+/// `UsageError` if another node of this datacenter is not named as lost, or still responds. Also fails if another
+/// datacenter does not respond, or has trimmed log entries that this node needs. Nothing has changed in these cases.
 pub async fn restart_groups(config: &NodeConfig, request: RestartRequest<'_>) -> Result<RestartReport> {
     let (datacenter, node) = (config.datacenter.id, config.member.id);
     let mut identity = Identity::take(&config.data, config.cluster, datacenter, node, super::layout(config))?;
@@ -180,7 +180,8 @@ impl<'a> Restart<'a> {
             let volumes = patiently(async || logs.volumes(*datacenter).await).await;
             kept.insert(*datacenter, volumes.map_err(|reason| unreachable(name, &reason))?);
         }
-        // A datacenter that is given up may still respond. It returns no entries, but must not be cut off permanently.
+        // A datacenter in `--without` may still respond. No entries are fetched from it, but check its logs for gaps
+        // too, because a gap would stop replication with it permanently.
         for (datacenter, name) in logs.datacenters().filter(|(id, _)| !kept.contains_key(id)) {
             let own = (self.config.datacenter.id, before.clone());
             for (origin, heads) in [own, (datacenter, self.applied(datacenter)?)] {
@@ -222,7 +223,8 @@ impl<'a> Restart<'a> {
         })
     }
 
-    /// All other nodes must be named: the groups of several remaining nodes might continue by themselves.
+    /// `lost` must name all other nodes. If several nodes survived, their groups might still have a quorum and continue
+    /// on their own.
     fn check_lost(&self, lost: &[String]) -> Result<()> {
         let (own, names) = (self.config.member.name.as_str(), || self.map.nodes.iter().map(name));
         if let Some(unknown) = lost.iter().find(|lost| !names().any(|name| name == lost.as_str())) {
@@ -261,7 +263,7 @@ impl<'a> Restart<'a> {
         IndexMachine { datacenter: self.config.datacenter.id, partition }
     }
 
-    /// Where the logs end on this node, and their last incarnation.
+    /// The end of each log on this node, and the highest incarnation among them.
     fn heads(&self) -> Result<(BTreeMap<PartitionId, LogHead>, Incarnation)> {
         let (mut heads, mut last, own) = (BTreeMap::new(), Incarnation(0), self.config.datacenter.id);
         for partition in self.partitions() {
@@ -335,7 +337,7 @@ impl<'a> Restart<'a> {
                     let mut view = Overlay::new(&state);
                     let taken = match batch {
                         Ok(batch) => self.machine(partition).apply(&mut view, &Command::Remote(batch).encode())?,
-                        Err(_) => continue, // known from the first look, or another datacenter has it
+                        Err(_) => continue, // already reported, or another datacenter has the entries
                     };
                     match Response::decode(&taken)? {
                         Response::Remote(RemoteOutcome::Applied(cursor)) => {
@@ -391,8 +393,8 @@ impl LongerLog {
 }
 
 /// Refuses to continue from a node that can't receive the next entries of a log from any datacenter. One datacenter
-/// that has them is enough. Only entries that all datacenters have applied are trimmed (`trim-the-released`), so its
-/// entries connect to those of the other datacenters.
+/// that has them is enough. Only entries that all datacenters have applied are trimmed (`trim-the-released`), so there
+/// is no gap between that datacenter's entries and those of the others.
 fn check_continued(logs: &[LongerLog]) -> Result<()> {
     let given: BTreeSet<(DatacenterId, PartitionId)> =
         logs.iter().filter(|log| !log.is_trimmed).map(|log| (log.origin, log.partition)).collect();
@@ -450,8 +452,8 @@ async fn patiently<T>(ask: impl AsyncFn() -> Result<T, String>) -> Result<T, Str
 
 fn unreachable(datacenter: &str, reason: &str) -> anyhow::Error {
     anyhow::anyhow!(
-        "{datacenter} does not say what it has of this datacenter ({reason}); try again when it can be reached, or give \
-         up what only {datacenter} has with --without {datacenter}"
+        "{datacenter} did not report which data of this datacenter it has ({reason}); try again when it can be \
+         reached, or give up what only {datacenter} has with --without {datacenter}"
     )
 }
 
@@ -502,7 +504,7 @@ mod tests {
         let (first, second) = (PartitionId(0), PartitionId(1));
         assert!(check_continued(&[]).is_ok());
         let returned = [log(1, first, "dc-b", true), log(1, first, "dc-c", false), log(2, first, "dc-b", false)];
-        assert!(check_continued(&returned).is_ok(), "dc-c has what dc-b has trimmed");
+        assert!(check_continued(&returned).is_ok(), "dc-c should supply the entries that dc-b has trimmed");
 
         let trimmed = [
             log(1, first, "dc-b", true),

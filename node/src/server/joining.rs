@@ -2,7 +2,7 @@
 //! others, and becomes a member when that is complete. A datacenter that was founded again after all of its disks were
 //! lost begins in the same way.
 //!
-//! Replication performs the copy itself. Invariants: no client is served before it is committed that the partitions are
+//! Replication performs the copy itself. Invariants: no client is served until the partitions are durably marked as
 //! incomplete; the datacenter becomes a member only when every partition has been copied.
 
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const BEGIN_PAUSE: Duration = Duration::from_millis(500);
 /// How often a node checks whether the copy is complete.
 const COMPLETE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns once this datacenter has committed that it copies the others, if it joins or has lost its disks.
+/// Starts the full copy if this datacenter is new or has lost its disks. Returns once the start is committed.
 ///
 /// # Errors
 /// When a group has no leader for `JOIN_WAIT_MS_MAX`.
@@ -32,7 +32,7 @@ pub(super) async fn begin(replication: &Replication) -> Result<()> {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() >= until => return Err(error).context("begin to copy the other datacenters"),
             Err(error) if !has_warned => {
-                tracing::warn!(%error, "the copy of the other datacenters does not begin yet; it is tried again");
+                tracing::warn!(%error, "the full copy from the other datacenters could not be started; retrying");
                 has_warned = true;
             }
             Err(_) => {}
@@ -51,7 +51,7 @@ pub(super) async fn finish(replication: Replication, own: DatacenterName) {
         }
         match replication.set_datacenter_state(own.as_str(), DatacenterState::Member).await {
             Ok(()) => tracing::info!(datacenter = %own, "this datacenter has joined the cluster"),
-            Err(error) => tracing::warn!(%error, "this datacenter does not become a member yet"),
+            Err(error) => tracing::warn!(%error, "this datacenter could not be made a member; retrying"),
         }
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn unusable_identity(error: IdentityError) -> anyhow::Error {
     }
 }
 
-/// An address that this node can't listen on; `key` is that of its `[[datacenter.node]]`.
+/// The error for an address that this node can't listen on. `key` is the name of the setting in `[[datacenter.node]]`.
 pub(super) fn unbindable(key: &str, address: SocketAddr, error: &std::io::Error) -> ConfigError {
     let advice = "stop what uses it, or give the node another address in every node.toml";
     field(format!("datacenter.node.{key}"), format!("{address} can't be listened on: {error}"), advice)

@@ -48,14 +48,14 @@ impl MapChanges {
         let (mut is_first, mut catalog_applied) = (true, None);
         loop {
             changed.borrow_and_update();
-            // The datacenters first: control keeps maps only of those that it knows.
+            // Update the datacenters first, because the control group keeps maps only for datacenters that it knows.
             let has_datacenters = self.learn_datacenters(&mut catalog_applied)
                 | self.map.learn_datacenters(replication.reported_members());
             let maps = self.control.newer_maps(|datacenter| self.map.version(datacenter));
             if (self.map.learn(maps) | has_datacenters || is_first)
                 && let Err(error) = self.take_over(&replication).await
             {
-                tracing::error!(%error, "a change of the cluster map is not taken over");
+                tracing::error!(%error, "a change of the cluster map could not be applied");
             }
             is_first = false;
             // The catalog sends no notification, so it is polled. Polling an unchanged catalog costs nothing.

@@ -58,13 +58,13 @@ impl ReplicationParts {
     }
 }
 
-/// Makes the next start renew volumes and logs, when a peer reports only now that this node's disk went back
-/// (rollback-detected).
+/// A peer may report after the start that this node's disk went back in time. This task records that, so that the next
+/// start renews volumes and logs (rollback-detected).
 async fn mark_rollback(replication: Replication, identity: Arc<Mutex<Identity>>) {
     let remembered = replication.disk_went_back().await;
     let marked = tokio::task::spawn_blocking(move || identity.lock().went_back(remembered)).await;
     if let Ok(Err(error)) = marked {
-        tracing::error!(%error, "the next start will not know that this disk went back");
+        tracing::error!(%error, "could not record that this disk went back in time; the next start will not know");
     }
 }
 
@@ -89,7 +89,7 @@ pub(super) fn peer_datacenter(datacenter: &Datacenter) -> PeerDatacenter {
     PeerDatacenter { id: datacenter.id, name: datacenter.name.clone(), nodes }
 }
 
-/// How this node reads its volumes again.
+/// The settings for the periodic verification of this node's volumes.
 pub(super) fn verify_config(config: &NodeConfig) -> VerifyConfig {
     let period = Duration::from_secs(config.timing.verify_days * 24 * 3600);
     VerifyConfig { file: config.data.join("verification"), period }

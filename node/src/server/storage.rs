@@ -59,7 +59,7 @@ fn open_clock(config: &NodeConfig) -> Result<Arc<HybridClock>> {
 async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Arc<VolumeSet>> {
     let directory = config.data.join("volumes");
     let options = VolumeOptions { size_max: config.limits.volume_size_mib << 20 };
-    // The rest is for connections and the metadata store.
+    // Volumes get a quarter of the file descriptors. The rest is for connections and the metadata store.
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let disk = OnDemandDisk::new(RealDisk::new(), (descriptors / 4).min(VOLUME_FILES_OPEN_MAX) as usize);
     let open = move || VolumeSet::open_with(&directory, disk, clock, options);

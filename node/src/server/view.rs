@@ -95,7 +95,8 @@ impl View {
         *due = Some(Instant::now() + pause);
     }
 
-    /// The figure of `/metrics`: what a full disk prevents.
+    /// The value of `meridian_disk_full`: 0 if there is room, 1 if object data is refused, 2 if only deletes work, 3 if
+    /// no write works.
     fn disk_full(&self) -> f64 {
         match self.storage.room.room() {
             _ if self.storage.stopped_by_full_disk().is_some() => 3.0,

@@ -14,7 +14,7 @@ use crate::engine::{Engine, key};
 /// Which of a group's two key ranges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
-    /// What the group's machine wrote. Views see it.
+    /// The rows of the group's state machine. Views see it.
     State,
     /// The group's raft log, vote and marks.
     Log,
@@ -66,8 +66,8 @@ impl<'s> Batch<'s> {
         }
     }
 
-    /// Deletes the rows in `[start, end)` with one range tombstone. Scans get slower by each such tombstone that they
-    /// cross: only for ranges too long for single deletes.
+    /// Deletes the rows in `[start, end)` with one range tombstone. Every range tombstone slows the scans that cross
+    /// it, so use this only for ranges that are too long for single deletes.
     pub fn delete_range(&mut self, column: Column, group: GroupId, start: &[u8], end: &[u8]) {
         let (start, end) = (self.engine.key(column, group, start), self.engine.key(column, group, end));
         self.writes.batch.delete_range_cf(self.engine.handle(column), start, end);

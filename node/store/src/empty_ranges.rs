@@ -2,9 +2,9 @@
 //!
 //! A deleted row stays in RocksDB's write buffer and tables until they are compacted, and a scan needs about a
 //! microsecond or two to pass it. Each listing of a queue, whose entries are written and deleted in order, would pass
-//! all entries that were ever deleted. Therefore a scan that has passed many deleted rows between two others records
-//! the range between them (`Known::learn`). A row that is written there later splits the range, and its deletion joins
-//! the parts again.
+//! all entries that were ever deleted. Therefore a scan that has passed many deleted rows between two live rows records
+//! that range as empty (`Known::learn`). A row that is written there later splits the range, and its deletion joins the
+//! parts again.
 //!
 //! This is only a cache: it is lost with the process, and limited to `RANGES_MAX` ranges for each group.
 //!
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockReadGuard};
 
-/// Most ranges of a group. More would make writes slower: they copy the list if a view uses it.
+/// Maximum number of ranges per group. More would slow writes, because a write copies the list while a view uses it.
 const RANGES_MAX: usize = if cfg!(test) { 8 } else { 256 };
 /// How long a scan waits for running writes before it gives up recording a range. New writes wait for the scan
 /// meanwhile.
@@ -148,7 +148,8 @@ impl Group {
 #[derive(Default)]
 pub(crate) struct Known {
     groups: RwLock<HashMap<Prefix, Group>>,
-    /// Held by each write from before it changes the ranges until it has done so.
+    /// Each write holds this lock for reading until it has finished updating the ranges. `learn` takes it for writing,
+    /// to wait for running writes.
     writes: RwLock<()>,
     none: Arc<EmptyRanges>,
 }
@@ -193,8 +194,9 @@ impl Known {
     }
 
     /// Records a range that a scan has found empty. Rows may have been written since the snapshot of that scan, so
-    /// `visit_rows` checks again. It calls its argument with the key of each row that is in the range now, until that
-    /// returns false, and returns whether it could read them. Rows that are written meanwhile split the range as usual.
+    /// `visit_rows` checks again. It passes the key of each row that is now in the range to a callback, until the
+    /// callback returns false. It returns whether the read succeeded. Rows that are written meanwhile split the range
+    /// as usual.
     pub(crate) fn learn(
         &self,
         prefix: Prefix,

@@ -22,7 +22,7 @@ use crate::store::SyncHook;
 use crate::wal::SyncMark;
 use crate::{StoreError, options};
 
-/// Which of its two key ranges a group's state lies in.
+/// The one of a group's two key ranges that holds its state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Slot {
     First = 0,
@@ -197,7 +197,8 @@ impl Engine {
         Ok(())
     }
 
-    /// One range tombstone: a state is large, and nothing scans the slot until it is written anew.
+    /// Deletes all rows of a slot with one range tombstone. A state is too large for single deletes, and nothing scans
+    /// the slot until it is filled again.
     pub(crate) fn delete_slot(&self, group: GroupId, slot: Slot, writes: &mut Writes) {
         let prefix = slot.prefix(group);
         writes.batch.delete_range_cf(self.handle(Column::State), prefix.to_vec(), prefix_end(prefix));

@@ -1,8 +1,8 @@
 //! How RocksDB is set up.
 //!
-//! Invariants: the WAL is on for every write and is replayed with no tolerance at all (cut-torn-tail-only): `wal` has
-//! truncated a torn end before RocksDB opens the log. The WAL is written to the file at a sync, not at each write, so
-//! that a sync is one write and one fdatasync for all groups.
+//! Invariants: the WAL is on for every write and its replay tolerates no corruption (cut-torn-tail-only). That works
+//! because `wal` truncates a torn end before RocksDB opens the log. The WAL is written to the file at a sync, not at
+//! each write, so that a sync is one write and one fdatasync for all groups.
 
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, DBCompressionType, DBRecoveryMode, Options};
 
@@ -34,8 +34,8 @@ pub(crate) fn database(memory: &SharedMemory) -> Options {
     options.set_paranoid_checks(true);
     options.set_manual_wal_flush(true);
     options.set_max_total_wal_size(WAL_BYTES_MAX);
-    // A batch has a handful of rows: inserting them by several threads, and spinning until another thread's batch is
-    // in, cost more CPU than they save.
+    // A batch has only a few rows. Concurrent memtable inserts and spin-waiting for other writers would cost more CPU
+    // than they save.
     options.set_allow_concurrent_memtable_write(false);
     options.set_enable_write_thread_adaptive_yield(false);
     options.set_write_buffer_manager(&memory.buffers);

@@ -14,7 +14,7 @@ use crate::empty_ranges::{EmptyRange, EmptyRanges};
 use crate::engine::{Engine, key};
 
 const PREFIX_LENGTH: usize = 4;
-/// A scan that had to pass more deleted rows than this between two others records the range.
+/// A scan that passes more deleted rows than this between two live rows records the range as empty.
 const PASSED_MAX: u64 = if cfg!(test) { 4 } else { 32 };
 /// Skipping a recorded range requires a new iterator, which costs as much as passing this many deleted rows.
 const RANGE_EFFORT: u64 = 16;
@@ -93,8 +93,8 @@ impl<'s> Rows<'s> {
         Ok(())
     }
 
-    /// Visits the rows in `[start, end)` from the last to the first. It passes deleted rows: nothing reads long ranges
-    /// this way.
+    /// Visits the rows in `[start, end)` from the last to the first. It does not skip known empty ranges, because no
+    /// caller scans long ranges backwards.
     pub(crate) fn backward(&self, start: &[u8], end: &[u8], visit: &mut Visit<'_>) -> Result<(), rocksdb::Error> {
         if start >= end {
             return Ok(());

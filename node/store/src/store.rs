@@ -47,7 +47,7 @@ impl Drop for Inner {
     }
 }
 
-/// Holds a group's place among the running installations.
+/// A guard that marks a group as having a snapshot installation in progress.
 pub(crate) struct Installing {
     running: Arc<Mutex<HashSet<GroupId>>>,
     group: GroupId,

@@ -121,7 +121,7 @@ fn fragment(bytes: &[u8]) -> Result<Fragment<'_>, &'static str> {
         3 => FragmentKind::Middle,
         4 => FragmentKind::Last,
         9 | 10 | 130 => FragmentKind::Setting,
-        _ => return Err("a record has a type that is not written here"),
+        _ => return Err("a record has an unknown type"),
     };
     let size = HEADER_LENGTH + length;
     let Some(checked) = bytes.get(6..size) else { return Err("a record runs past its block or the file") };
@@ -270,7 +270,8 @@ pub(crate) fn check_and_cut(directory: &Path) -> Result<(), StoreError> {
     let mark = SyncMark::load(directory)?;
     let files = log_files(directory).map_err(StoreError::file("list", directory))?;
     let mut cuts = Vec::new();
-    // From the newest back, until the last file with a record has been seen; those before it must be whole.
+    // Go from the newest file to the oldest. Only the newest file that has a record, and files after it, may have a
+    // torn end. All older files must be intact.
     let mut is_end = true;
     for path in files.iter().rev() {
         let file = File::open(path).map_err(StoreError::file("open", path))?;

@@ -21,7 +21,7 @@ use crate::sampling::Sampling;
 /// The deadline of one batch.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The authorities that the system trusts (Debian and most others).
+/// The system's CA certificate bundle (Debian and most others).
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The name of the service in traces.
 const SERVICE: &str = "meridian";
@@ -34,7 +34,7 @@ pub(crate) type SdkSpan = <SdkTracer as opentelemetry::trace::Tracer>::Span;
 pub struct TracesConfig {
     /// `http://` or `https://`, without a path.
     pub endpoint: String,
-    /// The authorities of an `https` endpoint, in PEM form; `None`: those of the system.
+    /// CA certificates for an `https` endpoint, in PEM form. `None` uses the system's bundle.
     pub ca: Option<PathBuf>,
     /// The share of requests that are traced, 0 to 100.
     pub sampled_percent: f64,
@@ -46,7 +46,7 @@ pub struct TracesConfig {
 /// Why no spans can be sent.
 #[derive(Debug, thiserror::Error)]
 pub enum TracesError {
-    #[error("read the authorities of the receiver of traces in {}: {source}", path.display())]
+    #[error("read the CA certificates for the trace receiver from {}: {source}", path.display())]
     Authorities { path: PathBuf, source: std::io::Error },
     #[error("connect to the receiver of traces: {0}")]
     Endpoint(#[from] tonic::transport::Error),
@@ -86,7 +86,7 @@ impl Exporter {
         Ok(Self { provider, tracer, sampling: Sampling::new(config.sampled_percent) })
     }
 
-    /// Begins a span; without a parent, a trace.
+    /// Begins a span. Without a parent, it starts a new trace.
     pub fn begin(&self, name: &'static str, kind: SpanKind, parent: Option<TraceContext>) -> (SdkSpan, TraceContext) {
         let remote = |TraceContext { trace, span }| {
             let (trace, span) = (TraceId::from_bytes(trace), SpanId::from_bytes(span));

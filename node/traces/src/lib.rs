@@ -5,8 +5,9 @@
 //! [`current`]. A write to a partition carries the context of its span in the log entry, so that other datacenters
 //! continue the trace.
 //!
-//! Only this crate uses OpenTelemetry. Spans are made explicitly and not from those of `tracing`: a replica or another
-//! datacenter continues a trace that its own task has not begun, and a request that is not sampled must cost nothing.
+//! Only this crate uses OpenTelemetry. Spans are created explicitly, not derived from `tracing` spans, for two reasons.
+//! A replica or another datacenter must continue a trace that began in another task. And a request that is not sampled
+//! must cost nothing.
 //!
 //! Invariants: without an endpoint, or for a request that is not sampled, no span allocates or reads a clock; spans
 //! never delay a request, and those that a receiver does not accept in time are dropped.

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use meridian_types::TraceParent;
 
-/// Most requests a second that are traced because their client traces them.
+/// Maximum number of requests per second that are traced because the client asks for it.
 const DEMANDED_PER_SECOND_MAX: u64 = 100;
 /// The second in the upper bits of `demanded`, the count in the lower ones.
 const COUNT_BITS: u32 = 16;

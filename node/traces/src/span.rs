@@ -39,7 +39,7 @@ impl Tracer {
     /// Must be called on the runtime.
     ///
     /// # Errors
-    /// The endpoint or its authorities can't be used. A receiver that does not respond is not an error.
+    /// The endpoint or its CA certificates can't be used. A receiver that does not respond is not an error.
     pub fn start(config: &TracesConfig) -> Result<Self, TracesError> {
         Exporter::start(config).map(|exporter| Self(Some(Arc::new(exporter))))
     }
@@ -56,7 +56,7 @@ impl Tracer {
         })
     }
 
-    /// Continues a sampled trace that came with data.
+    /// Continues a sampled trace whose context arrived with replicated data.
     pub fn continued(&self, name: &'static str, context: TraceContext) -> Span {
         let span = |exporter| Span::begin(exporter, name, SpanKind::Consumer, Some(context));
         self.0.as_ref().map_or_else(Span::default, span)
@@ -82,7 +82,7 @@ impl Span {
         self.0.is_some()
     }
 
-    /// Begins spans below this one, also after its end.
+    /// A handle for creating child spans. It stays valid after this span has ended.
     pub fn parent(&self) -> Parent {
         self.0.as_ref().map(|active| active.parent.clone()).unwrap_or_default()
     }
@@ -111,7 +111,7 @@ impl Span {
         }
     }
 
-    /// Runs a future whose spans begin below this one (`current`), and ends with it.
+    /// Runs a future with this span as its `current` parent. The span ends when the future completes.
     pub async fn around<T>(self, future: impl Future<Output = T>) -> T {
         let done = CURRENT.scope(self.parent(), future).await;
         drop(self);

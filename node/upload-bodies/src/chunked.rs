@@ -20,7 +20,7 @@ use meridian_sigv4::{ChunkVerifier, PayloadHasher};
 
 /// Longest line before a chunk's data.
 const SIZE_LINE_LENGTH_MAX: usize = 1024;
-/// Most bytes after the terminal chunk.
+/// Maximum number of bytes after the terminal chunk.
 const TRAILERS_SIZE_MAX: usize = 16 << 10;
 const CHUNK_SIGNATURE: &str = "chunk-signature=";
 const TRAILER_SIGNATURE: &str = "x-amz-trailer-signature";
@@ -226,7 +226,7 @@ mod tests {
         assert_eq!(run(None, &[&long]), Err(ChunkedError::Framing));
     }
 
-    /// The published example, whose head is signed for two chunks of `a`.
+    /// The verifier for the example in the AWS documentation. Its body has two chunks of the letter `a`.
     fn verifier() -> ChunkVerifier {
         let authorization = "AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request, \
             SignedHeaders=host, Signature=4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9";

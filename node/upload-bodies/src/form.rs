@@ -15,11 +15,11 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use multer::{Field, Multipart};
 
-/// Most bytes of names and values before the file (S3: 20 KB).
+/// Maximum size of the names and values before the file (S3: 20 KB).
 const FIELDS_SIZE_MAX: usize = 20 << 10;
-/// Most fields before the file.
+/// Maximum number of fields before the file.
 const FIELDS_MAX: usize = 256;
-/// Most bytes that are read before the file begins. The last piece of the body may exceed it.
+/// Maximum number of bytes that are read before the file begins. The last piece of the body may exceed it.
 const AHEAD_SIZE_MAX: u64 = 128 << 10;
 
 /// The error type of a body's byte stream.
@@ -99,7 +99,7 @@ pub fn field_of<'f>(fields: &'f [(String, String)], wanted: &str) -> Option<&'f 
     fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
 }
 
-/// The form must live as long as its file: it reads the body.
+/// The stream owns `form` as well as `file`, because `form` reads the body.
 fn file_stream(form: Multipart<'static>, file: Field<'static>) -> FileStream {
     let pieces = stream::unfold(Some((form, file)), |state| async move {
         let (form, mut file) = state?;

@@ -14,10 +14,10 @@ use serde_json::Value;
 /// Fields that need no condition.
 const EXEMPT: [&str; 5] = ["x-amz-signature", "policy", "file", "awsaccesskeyid", "signature"];
 const EXEMPT_PREFIX: &str = "x-ignore-";
-/// Most conditions of one policy.
+/// Maximum number of conditions in one policy.
 const CONDITIONS_MAX: usize = 1000;
 
-/// Why a form is refused. The texts are those of S3, for its error's message.
+/// Why a form is refused. The texts match the error messages of S3.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
     /// S3's `InvalidPolicyDocument`.
@@ -242,7 +242,7 @@ mod tests {
         }
         assert!(refusal(&policy, &good[1..]).contains("[\"starts-with\", \"$key\", \"foo\"]"));
         let twice = [&good[..], &[("acl", "public-read")]].concat();
-        assert!(refusal(&policy, &twice).contains("$acl"), "both of them must be allowed");
+        assert!(refusal(&policy, &twice).contains("$acl"), "each value of a repeated field must be checked");
         let extra = [&good[..], &[("x-amz-meta-a", "b")]].concat();
         assert!(refusal(&policy, &extra).ends_with("Extra input fields: x-amz-meta-a"));
     }

@@ -196,7 +196,7 @@ impl Fields<'_> {
 }
 
 fn bad(name: &str) -> Refusal {
-    Refusal::Call(format!("its {name} is missing or none"))
+    Refusal::Call(format!("its {name} is missing or invalid"))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use crate::error::{PeerError, Refusal};
 const CONNECTIONS_MAX: usize = 8;
 /// Limit for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Largest refusal.
+/// Maximum size of an error response, in bytes.
 const REFUSAL_SIZE_MAX: usize = 16 << 10;
 
 /// A body of several pieces whose length is known.

@@ -1,4 +1,4 @@
-//! Slows the copies of repair while they delay clients.
+//! Throttles repair copies while they increase the latency of client writes.
 //!
 //! The appends of this node show the latency that clients see: they use the same disks and links as the copies. While
 //! no copy runs, their latency is the reference. When it is clearly higher during copies, each piece is followed by a
@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 /// A pause takes at most this many times as long as the piece before it ...
 const PAUSE_FACTOR_MAX: u32 = 4;
-/// ... and at most this long: a source that did not respond says nothing about the load.
+/// ... and at most this long. A piece may be slow because its source did not respond, which says nothing about the
+/// load.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Clients count as delayed above twice their usual latency plus this.
 const DELAY_ALLOWED: Duration = Duration::from_millis(2);
@@ -47,7 +48,7 @@ impl CopyPace {
 #[derive(Default)]
 struct Pace {
     usual: Option<Duration>,
-    /// The latencies of the appends since the last piece, and their number.
+    /// The sum of the latencies of the appends since the last piece, and their number.
     recent: (Duration, u32),
     factor: u32,
     /// The end of the last pause. The pauses of concurrent copies follow each other.

@@ -19,7 +19,7 @@ use crate::directory::{Placement, Stage};
 use crate::error::ReplicaError;
 use crate::replicas::{Inner, Replicas};
 
-/// Bytes of one piece of a copy; it holds the largest needle.
+/// Maximum size of one piece of a copy. The largest needle fits into it.
 const PIECE_SIZE_MAX: usize = 2 * NEEDLE_SPAN_MAX as usize;
 /// A piece may take this much longer than another call.
 const PIECE_GRACE: Duration = Duration::from_secs(20);
@@ -83,15 +83,15 @@ impl Replicas {
         for node in holders.iter().filter(|node| **node != self.node()) {
             match self.inner.take_deletes_of(Source::Node(*node), &placement).await {
                 Ok(Ok(())) => {}
-                Ok(Err(reason)) => tracing::debug!(%volume, %node, reason, "its deletes are not known"),
-                Err(error) => tracing::warn!(%volume, %error, "deletes of another replica are not taken over"),
+                Ok(Err(reason)) => tracing::debug!(%volume, %node, reason, "could not fetch a replica's deletes"),
+                Err(error) => tracing::warn!(%volume, %error, "could not apply the deletes of another replica"),
             }
         }
     }
 }
 
 impl Inner {
-    /// Copies a sealed volume to this node, from where its replica here ends.
+    /// Copies a sealed volume to this node, starting at the end of the local replica.
     async fn copy(&self, placement: &Placement, length: u64) -> Result<(), ReplicaError> {
         let Placement { volume, epoch, generation, .. } = *placement;
         let (volumes, header) = (Arc::clone(&self.volumes), placement.header());
@@ -175,7 +175,8 @@ impl Inner {
         if is_known { Ok(()) } else { Err(ReplicaError::Unreadable { volume, reason: reasons.join("; ") }) }
     }
 
-    /// The inner error is the source's.
+    /// Fetches and applies the deletes of one source. The inner error is a failure of the source; the outer one is
+    /// local.
     async fn take_deletes_of(&self, source: Source, placement: &Placement) -> Result<Result<(), String>, ReplicaError> {
         let mut skip = 0;
         loop {

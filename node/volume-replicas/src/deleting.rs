@@ -12,7 +12,7 @@ use crate::directory::{Placement, Stage};
 use crate::error::ReplicaError;
 use crate::replicas::Replicas;
 
-/// Most needles in one call.
+/// Maximum number of needles in one call.
 pub const KEYS_IN_CALL_MAX: usize = 1 << 16;
 
 impl Replicas {

@@ -15,7 +15,7 @@ pub enum Stage {
     Sealed {
         length: u64,
     },
-    /// Everything in it was deleted, and then its files.
+    /// All of its needles were deleted, and its files have been removed.
     Dropped,
 }
 

@@ -1,4 +1,4 @@
-//! The end of a volume: seals it on all replicas, and completes replicas that missed it.
+//! Seals a volume on all replicas, and brings replicas that missed the seal up to date.
 //!
 //! Control runs three steps, each of which may be repeated after a crash: `seal` fences the replicas and returns the
 //! length at which they have to end; control commits that length to the registry; `end` sends it to the replicas. A
@@ -39,8 +39,8 @@ impl Replicas {
         sealing.decide().map_err(|source| ReplicaError::Sealing { volume, source })
     }
 
-    /// Sends the registry's length to every replica of a sealed volume; returns the replicas that have not ended there.
-    /// Those reconcile themselves later.
+    /// Sends the registry's length to every replica of a sealed volume; returns the replicas that could not be sealed
+    /// at that length. Those reconcile themselves later.
     ///
     /// # Errors
     /// `NoSuchVolume` unless the volume is sealed in the registry.

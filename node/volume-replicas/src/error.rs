@@ -64,7 +64,7 @@ pub enum PeerError {
     Slow { node: NodeId, after: std::time::Duration },
     #[error("node {0} is not known in this datacenter")]
     UnknownNode(NodeId),
-    #[error("this node has no identity to reach others with")]
+    #[error("this node has no TLS identity for calls to other nodes")]
     NoIdentity,
     #[error("connect to {address}: {source}")]
     Connect { address: String, source: std::io::Error },
@@ -80,7 +80,7 @@ pub enum PeerError {
     Name { name: String },
 }
 
-/// Why a peer refuses a call; sent as JSON. Names are never reused.
+/// Why a peer refuses a call; sent as JSON. Variant names are part of the protocol and are never reused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error("the call can't be understood: {0}")]

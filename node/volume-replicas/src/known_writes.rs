@@ -1,5 +1,6 @@
-//! The volumes in which this process knows the outcome of every write: no needle there was left by a failed one, so the
-//! sweep for such needles need not read the rows of all partitions for these volumes (horizon-before-sweep).
+//! Tracks the volumes in which this process knows the outcome of every write. Such a volume has no needles left over
+//! from failed writes. The sweep for those needles can therefore skip it, which saves reading the rows of all
+//! partitions (horizon-before-sweep).
 //!
 //! A volume is added to the set when this process creates it, and again when a sweep of the volume begins. Every write
 //! whose outcome this process does not know removes the volume from the set.
@@ -42,7 +43,7 @@ pub(crate) struct UnknownAppend<'a> {
 }
 
 impl UnknownAppend<'_> {
-    /// The caller gets the result.
+    /// Marks the outcome as known, because the caller receives the result.
     pub(crate) fn ended(mut self) {
         self.is_known = true;
     }

@@ -23,7 +23,7 @@ use crate::error::PeerError;
 /// Largest response that carries no needle.
 pub(crate) const SMALL_RESPONSE_SIZE_MAX: usize = 64 << 10;
 
-/// How long a node that failed gets no new volumes and is read last; after that time gossip has noticed the failure.
+/// How long a node that failed gets no new volumes and is read last; by then gossip has detected a lasting failure.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -29,18 +29,19 @@ use crate::protocol::Session;
 use crate::protocol::primary::{Effect, Event, Primary};
 use crate::protocol::secondary::Refused;
 
-/// Most appends that wait for one volume.
+/// Maximum number of appends that wait for one volume.
 const QUEUE_NEEDLES_MAX: usize = 1024;
-/// Most bytes that wait for one volume, in KiB.
+/// Maximum size of the appends that wait for one volume, in KiB.
 const QUEUE_KIB_MAX: usize = 64 << 10;
-/// Most needles of one batch; each is three pieces of the vectored write, which Linux limits to 1024.
+/// Maximum number of needles in one batch. Each needs three buffers of the vectored write, and Linux allows 1024
+/// buffers.
 const BATCH_NEEDLES_MAX: usize = 256;
 /// A batch of this many bytes accepts no further needle.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Longest delay until secondaries learn the committed length.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Most bytes of one batch: it may end with the largest needle.
+/// Maximum size of one batch. A nearly full batch may still get one needle of the largest size.
 pub(crate) const BATCH_SIZE_MAX: usize = BATCH_BYTES_MAX + meridian_volume::NEEDLE_SPAN_MAX as usize + (1 << 20);
 
 type Reply = oneshot::Sender<Result<Appended, ReplicaError>>;
@@ -369,7 +370,7 @@ impl PrimaryReplica {
     }
 }
 
-/// A replica is durable up to `end`.
+/// Ends the trace spans of the batches that are now durable on `node`, up to `end`.
 fn end_spans(work: &mut Work, node: NodeId, end: u64) {
     for sent in work.batches.range_mut(..=end).map(|(_, sent)| sent) {
         sent.spans.retain(|(of, _)| *of != node);

@@ -18,7 +18,7 @@ mod simulation;
 
 use serde::{Deserialize, Serialize};
 
-/// Most batches that are in flight to the secondaries.
+/// Maximum number of batches that are in flight to the secondaries.
 pub const WINDOW_BATCHES_MAX: usize = 4;
 /// A primary starts no further batch while this many bytes wait for their acknowledgement.
 pub const WINDOW_BYTES_MAX: u64 = 32 << 20;

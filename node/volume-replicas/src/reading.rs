@@ -35,7 +35,7 @@ impl Replicas {
         let verb = Verb::Read { key: fid.key, cookie: fid.cookie, start, end };
         let bytes = inner.request_hedged(fid, &placement, verb, range.len()).await?;
         if bytes.len() != range.len() {
-            let reason = format!("{} bytes came where {} are due", bytes.len(), range.len());
+            let reason = format!("received {} bytes, expected {}", bytes.len(), range.len());
             return Err(ReplicaError::Unreadable { volume: fid.volume, reason });
         }
         if let VolumeError::CorruptNeedle { .. } | VolumeError::MaybeDamaged(_) = error {
@@ -80,7 +80,7 @@ impl Replicas {
 }
 
 impl Inner {
-    /// The placement whose other replicas may succeed after this error.
+    /// Returns the volume's placement if another replica may succeed after this local error.
     fn elsewhere(&self, fid: Fid, error: &VolumeError) -> Option<Placement> {
         let status = self.volumes.state(fid.volume);
         if status.as_ref().is_some_and(|status| !status.role.is_replicated()) {

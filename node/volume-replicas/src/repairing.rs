@@ -28,7 +28,8 @@ impl Replicas {
             let is_in_part = |range: &&DamagedRange| part.contains(&range.offset);
             let ranges: Vec<&DamagedRange> = status.damaged.iter().filter(is_in_part).collect();
             if !inner.repair_part(&placement, &status, part.clone()).await && ranges.len() > 1 {
-                // Each copy may have other needles intact.
+                // No single copy has the whole part intact. Try each range alone, because different copies may have
+                // different needles intact.
                 for range in ranges {
                     inner.repair_part(&placement, &status, range.offset..range.offset + range.length).await;
                 }

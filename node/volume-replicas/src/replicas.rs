@@ -31,7 +31,7 @@ use crate::primary_replica::PrimaryReplica;
 use crate::protocol::Session;
 use crate::secondary_replica::SecondaryReplica;
 
-/// Most memory for request bodies on the serving side, in KiB.
+/// Maximum memory for request bodies on the serving side, in KiB.
 const BODIES_KIB_MAX: usize = 256 << 10;
 
 /// Timeouts for calls to other replicas.
@@ -69,7 +69,8 @@ impl Default for ReplicaTimings {
 #[derive(Debug, Clone, Copy)]
 pub struct ReplicasConfig {
     pub local: LocalNode,
-    /// Registered with control before the node serves (rollback-detected): the session of this node's primaries.
+    /// The session number of this node's primaries. It is registered with the control group before the node serves
+    /// (rollback-detected).
     pub boot_counter: u64,
     pub timings: ReplicaTimings,
 }
@@ -218,8 +219,7 @@ impl Replicas {
         self.inner.primary(volume).map(drop)
     }
 
-    /// Creates the file of a volume that is still being created on each of its nodes; durable on return. May be
-    /// repeated.
+    /// Creates the file of a new volume (`Stage::Creating`) on each of its nodes; durable on return. May be repeated.
     ///
     /// # Errors
     /// The error of the first node that failed.
@@ -230,8 +230,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Creates the file of a volume that is still being created on one of its nodes; durable on return. May be
-    /// repeated.
+    /// Creates the file of a new volume (`Stage::Creating`) on one of its nodes; durable on return. May be repeated.
     ///
     /// # Errors
     /// The node's error; `NoSuchVolume` from a peer that has not applied the registration yet.

@@ -123,7 +123,7 @@ impl Inner {
             }
             Verb::DeleteAll { end } => {
                 let (body, _budget) = self.body(request.into_body()).await?;
-                let keys = decode_keys(&body).ok_or_else(|| Refusal::Call("its body is no list of keys".to_owned()))?;
+                let keys = decode_keys(&body).ok_or_else(|| Refusal::Call("its body is not a key list".to_owned()))?;
                 self.volumes.delete_keys(volume, keys, end).await.map_err(|error| Refusal::from(&error))?;
                 json_of(&())
             }
@@ -245,9 +245,9 @@ impl Inner {
 
     /// Returns the whole body, with its share of the memory limit.
     async fn body(&self, mut body: Incoming) -> Result<(Bytes, tokio::sync::OwnedSemaphorePermit), Refusal> {
-        let size = body.size_hint().exact().ok_or_else(|| Refusal::Call("a body has a Content-Length".to_owned()))?;
+        let size = body.size_hint().exact().ok_or_else(|| Refusal::Call("Content-Length is missing".to_owned()))?;
         if size > BATCH_SIZE_MAX as u64 {
-            return Err(Refusal::Call(format!("a body has at most {BATCH_SIZE_MAX} bytes")));
+            return Err(Refusal::Call(format!("the body is larger than {BATCH_SIZE_MAX} bytes")));
         }
         let kib = (size / 1024 + 1) as u32;
         let budget = Arc::clone(&self.bodies).acquire_many_owned(kib).await;

@@ -134,7 +134,7 @@ impl SecondaryReplica {
                     // A failed commit is harmless: the primary sends the length again, or the volume gets sealed.
                     Effect::Commit { to } => {
                         if let Err(error) = self.file.commit(to) {
-                            tracing::debug!(%error, "a secondary does not commit");
+                            tracing::debug!(%error, "a secondary could not advance its committed length");
                         }
                     }
                 }

@@ -42,7 +42,7 @@ async fn measure(directory: &Path, needles: u64) {
     let config = ClockConfig { skew_ms_max: 500 };
     let clock = HybridClock::open(&directory.join("clock.bound"), Arc::new(SystemClock::new()), config);
     let clock = clock.expect("open a clock");
-    let volume = VolumeId::new(1, DatacenterId::new(1).expect("1 is one")).expect("1 is one");
+    let volume = VolumeId::new(1, DatacenterId::new(1).expect("1 is a valid id")).expect("1 is a valid id");
     let header = VolumeHeader {
         volume,
         generation: FileGeneration(0),

@@ -1,4 +1,4 @@
-//! Zeros after the needles of an open volume, which the next needles overwrite.
+//! Preallocates space in an open volume by writing zeros after its last needle. The next needles overwrite them.
 //!
 //! On ext4, a sync of a few KiB needs only two thirds of the CPU and of the time if the file system does not have to
 //! record a new length and new extents. A small batch that reaches the end of the previous zeros therefore writes new

@@ -1,8 +1,8 @@
 //! The thread that appends to a volume without other replicas in this datacenter.
 //!
 //! It takes everything that waits in its queue as one batch, which `ReplicaFile` stamps, writes, syncs once and
-//! commits, as it does for each of several replicas. Then it responds, in the queue's order (seal-keeps-acknowledged).
-//! The queue is bounded in needles and in bytes; further callers wait.
+//! commits, in the same way as for a replicated volume. Then it responds, in the queue's order
+//! (seal-keeps-acknowledged). The queue is bounded in needles and in bytes; further callers wait.
 //!
 //! Invariants:
 //! - A batch is written only when the previous one is durable. A flag in its first needle marks the start of the batch,
@@ -26,11 +26,12 @@ use crate::replica_file::{NewNeedle, PlacedNeedles, ReplicaFile};
 use crate::volume::Volume;
 use crate::{Appended, VolumeError};
 
-/// Most appends that wait for one volume.
+/// Maximum number of appends that wait for one volume.
 const QUEUE_NEEDLES_MAX: usize = 1024;
-/// Most bytes that wait for one volume, in KiB.
+/// Maximum size of the appends that wait for one volume, in KiB.
 const QUEUE_KIB_MAX: u32 = 64 << 10;
-/// Most needles of one group commit; each is three pieces of the vectored write, which Linux limits to 1024.
+/// Maximum number of needles in one group commit. Each needs three buffers of the vectored write, and Linux allows 1024
+/// buffers.
 const BATCH_NEEDLES_MAX: usize = 256;
 /// A group commit of this many bytes accepts no further needle.
 const BATCH_BYTES_MAX: u64 = 16 << 20;

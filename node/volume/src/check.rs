@@ -1,8 +1,8 @@
 //! Reads a volume again, to find bytes that its disk has changed or lost.
 //!
 //! The index journal lists the needles. Each live needle is read from the device and verified. Deleted needles are
-//! skipped: their bytes may be gone (deletes-travel-first). The small files beside the data and the journals repeat
-//! what is in memory or in the data, so they are written anew at once. Higher layers decide when each volume is read,
+//! skipped: their bytes may be gone (deletes-travel-first). Damaged headers, state files and journals are rewritten at
+//! once, because their content is also in memory or in the data file. Higher layers decide when each volume is read,
 //! and from where damaged needles are repaired.
 //!
 //! Invariants: a needle that fails its check is listed as damage, unless it was deleted meanwhile; a check adds nothing
@@ -27,7 +27,7 @@ use crate::volume::Volume;
 use crate::window::Window;
 use crate::{DamagedRange, VolumeError, VolumeSet, repair};
 
-/// Most entries of the index journal in one step, if their needles are deleted.
+/// Maximum number of index journal entries in one step. It bounds steps that pass mostly deleted needles.
 const ENTRIES_IN_STEP_MAX: usize = 1 << 20;
 
 /// Reads one volume again, step by step. Dropping it ends the work; a new check continues at the offset that was
@@ -54,7 +54,8 @@ pub struct CheckedPart {
 }
 
 impl VolumeSet {
-    /// Begins to check a volume from `offset` on, with its small files. The first step may follow at any time.
+    /// Begins to check a volume from `offset` on. Its headers, state file and journals are checked at once. The first
+    /// step may follow at any time.
     ///
     /// # Errors
     /// `FileMissing`: see `restore_file`; `NoSuchVolume`; `Disk`.
@@ -102,7 +103,7 @@ impl VolumeSet {
         .await
     }
 
-    /// Writes the index journal of a volume anew. Needed when a range was repaired whose needles were unknown: the
+    /// Writes the index journal of a volume anew. Needed after the repair of a range with unknown needles, because the
     /// journal does not list them.
     ///
     /// # Errors

@@ -77,7 +77,7 @@ struct End {
     point: DeletesPoint,
 }
 
-/// Most deletes in one message, of 16 bytes each.
+/// Maximum number of deletes in one message. Each takes 16 bytes.
 pub const DELETES_IN_MESSAGE_MAX: usize = 1 << 16;
 
 /// The wire format of deletes: key and offset, u64 little-endian each.
@@ -328,7 +328,7 @@ fn read_entries(
             let damaged = point.damaged + std::mem::take(&mut suspects);
             *point = DeletesPoint { position, count: point.count + 1, damaged };
         } else if !is_zero {
-            suspects += 1; // all zeros are a hole that a power cut left in a batch that never succeeded
+            suspects += 1; // an all-zero entry is not damage: a power cut left it in an unacknowledged batch
         }
     }
     Ok(())

@@ -42,7 +42,8 @@ pub enum VolumeError {
     MaybeDamaged(Fid),
     #[error("range {start}..{end} is outside of a needle of {size} bytes")]
     RangeOutside { start: u32, end: u32, size: u32 },
-    /// In a file: read another copy. In bytes for a mirror: fetch them again, if necessary from another replica.
+    /// If the needle is in a local file, read another copy. If it was fetched for a mirror, fetch it again, if
+    /// necessary from another replica.
     #[error("volume {volume}: the needle at offset {offset} fails its checksum")]
     CorruptNeedle { volume: VolumeId, offset: u64 },
     #[error("volume {volume}: offset {offset} is beyond {committed}, the end of what is here")]
@@ -52,13 +53,13 @@ pub enum VolumeError {
     #[error("volume {volume} holds {committed} bytes of the {sealed} that it was sealed at")]
     Incomplete { volume: VolumeId, committed: u64, sealed: u64 },
     /// seal-keeps-acknowledged: committed bytes are never truncated.
-    #[error("volume {volume} has {committed} committed bytes; it is never sealed at {sealed}")]
+    #[error("volume {volume} has {committed} committed bytes; it can't be sealed at {sealed}")]
     BelowCommitted { volume: VolumeId, committed: u64, sealed: u64 },
     /// An unfinished copy does not count as a replica.
     #[error("volume {0} is being copied to this node")]
     Filling(VolumeId),
     /// Appends must go through the volume's primary, which waits for the other replicas.
-    #[error("volume {0} has other replicas: its appends go through them all")]
+    #[error("volume {0} has other replicas: appends must go through its primary")]
     Replicated(VolumeId),
     /// Only sealed volumes and mirrors return the space of deleted needles.
     #[error("volume {0} is not sealed")]

@@ -79,7 +79,7 @@ pub(crate) fn decode(kind: FileKind, bytes: &[u8]) -> Result<FileHeader, String>
     let bytes: &[u8; SIZE] = bytes.get(..SIZE).and_then(|b| b.try_into().ok()).ok_or("its header is cut off")?;
     let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
     if &bytes[..8] != kind.magic() {
-        return Err(format!("it is no {kind:?} file of a volume"));
+        return Err(format!("it is not the {kind:?} file of a volume"));
     }
     if u32_at(CHECKED) != checksum(&[&bytes[..CHECKED]]) {
         return Err("its header fails the checksum".to_owned());
@@ -93,7 +93,7 @@ pub(crate) fn decode(kind: FileKind, bytes: &[u8]) -> Result<FileHeader, String>
             volume: VolumeId::from_raw(u32_at(12)).map_err(|error| error.to_string())?,
             generation: FileGeneration(u32_at(16)),
         },
-        code: code.ok_or("its replica code is none")?,
+        code: code.ok_or("its replica code is invalid")?,
     })
 }
 

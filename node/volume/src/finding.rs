@@ -1,4 +1,4 @@
-//! Finds the needles of a volume by key, in memory or in its sorted index, and all of them in the order of the file.
+//! Finds the needles of a volume by key, in memory or in its sorted index. Also visits all needles in file order.
 //!
 //! Locks are taken in this order: the delete journal, the index journal, the index, the tail.
 //!

@@ -74,7 +74,7 @@ mod tests {
     fn gaps_round_trip_and_damaged_or_moved_ones_are_rejected() {
         let bytes = encode(identity(), 64, 4096);
         assert_eq!(decode(identity(), 64, &bytes), Some(4096));
-        assert_eq!(decode(identity(), 72, &bytes), None, "it was written elsewhere");
+        assert_eq!(decode(identity(), 72, &bytes), None, "a header for another offset must be rejected");
         assert_eq!(decode(identity(), 64, &bytes[..31]), None);
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes;

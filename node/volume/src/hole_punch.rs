@@ -29,9 +29,9 @@ use crate::state::Phase;
 use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, gap};
 
-/// Longest hole that is made in one call, in bytes: a limit for how long readers of raw bytes wait.
+/// Longest hole that is made in one call, in bytes. It limits how long the call blocks raw reads.
 const HOLE_SIZE_MAX: u64 = 64 << 20;
-/// Most holes of one step.
+/// Maximum number of holes in one step.
 const HOLES_IN_STEP_MAX: usize = 1024;
 
 /// Returns the space of one volume's deleted needles, step by step. Dropping it ends the work; a new `HolePunch`
@@ -193,8 +193,8 @@ mod tests {
     use super::*;
     use crate::{VolumeHeader, VolumeSet};
 
-    /// A planted bug. The tests of this crate read every live needle back, and this test shows how they would detect
-    /// it.
+    /// Simulates a bug that punches a hole into a live needle. The tests of this crate read every live needle back;
+    /// this test shows that they would detect such a bug.
     #[tokio::test]
     async fn a_hole_in_a_live_needle_is_found_by_reading_it() {
         let clock = HybridClock::open_on(
@@ -212,7 +212,7 @@ mod tests {
         set.seal(volume, Epoch(2)).await.unwrap();
 
         let mut holes = set.punch_holes(volume).await.unwrap();
-        assert!(holes.holes.is_empty(), "nothing is deleted");
+        assert!(holes.holes.is_empty(), "holes were planned although nothing is deleted");
         holes.holes = holes_of(VOLUME_HEADER_SIZE..end).into();
         while holes.step(1 << 20).await.unwrap().is_some() {}
         assert!(matches!(set.read(fid, 0..100_000).await, Err(VolumeError::CorruptNeedle { .. })));

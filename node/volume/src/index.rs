@@ -18,9 +18,10 @@ use crate::journal::Entry;
 use crate::needle::{ALIGNMENT, span};
 use crate::sorted_index::SortedIndex;
 
-/// This many needles may stay in memory when no more arrive.
+/// A volume that has stopped growing gets a new sorted file if it has more needles than this in memory.
 const IN_MEMORY_MAX: u64 = 1024;
-/// This many needles of a growing mirror may be in memory, or half as many as are in its sorted file.
+/// The same limit for a growing mirror. Half the number of needles in its sorted file applies instead, if that is
+/// larger.
 const GROWING_IN_MEMORY_MAX: u64 = 64 << 10;
 
 /// The offset of a needle, and the length of its data.
@@ -34,7 +35,7 @@ pub(crate) struct NeedleLocation {
 impl NeedleLocation {
     /// `offset` must be a multiple of 8 below 32 GiB.
     pub(crate) fn new(offset: u64, length: u32) -> Self {
-        assert!(offset.is_multiple_of(ALIGNMENT) && offset > 0, "needles are aligned and behind the file header");
+        assert!(offset.is_multiple_of(ALIGNMENT) && offset > 0, "a needle's offset must be aligned and not 0");
         Self { unit: u32::try_from(offset / ALIGNMENT).expect("a volume ends at VOLUME_SIZE_MAX"), length }
     }
 
@@ -43,7 +44,7 @@ impl NeedleLocation {
     }
 }
 
-/// The sum of some needles.
+/// The count and size of a set of needles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Total {
     pub(crate) needles: u64,
@@ -133,8 +134,8 @@ impl Index {
         }
     }
 
-    /// Deletes needles, now or when they arrive: everything before `committed` is here. `in_file` is the sum of those
-    /// that were deleted in the sorted file.
+    /// Deletes needles. A needle at or after `committed` has not arrived yet, and is dropped when it does. `in_file` is
+    /// the sum of those that were deleted in the sorted file.
     pub(crate) fn delete(&mut self, deletes: &[Delete], in_file: Total, committed: u64) {
         self.total.subtract(in_file);
         for (key, offset) in deletes {

@@ -44,7 +44,7 @@ const KIND_NEEDLES: u8 = 1;
 const KIND_DAMAGED: u8 = 2;
 pub(crate) const NEEDLE_SIZE: usize = 16;
 const RANGE_SIZE: usize = 32;
-/// Most entries of one block.
+/// Maximum number of entries in one block.
 const BLOCK_ENTRIES_MAX: usize = 4096;
 
 /// A needle in the journal, or a gap.
@@ -246,8 +246,8 @@ impl IndexJournal {
         self.file.sync_data()
     }
 
-    /// Replaces `before`, whose file is at `path`: `draft` is this journal's own file. Needles that wait for space on
-    /// the disk keep waiting.
+    /// Replaces the journal `before` with this one, by renaming this journal's file from `draft` to `path`. Needles
+    /// that wait for space on the disk keep waiting.
     pub(crate) fn replace(
         mut self,
         before: &mut Self,

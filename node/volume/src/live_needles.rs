@@ -1,8 +1,8 @@
 //! Fingerprints and lists of the live needles in parts of a volume, so that the copies of a volume can be compared.
 //!
-//! A needle counts by its key, its offset and its length, which are the same in every copy (offsets-never-move). Its
-//! bytes are not read here: their checksum covers volume, generation, offset and data, so intact bytes at the same
-//! place are the same bytes. Verification reads them (`check`).
+//! A needle is identified by its key, its offset and its length, which are the same in every copy (offsets-never-move).
+//! Its bytes are not read here: their checksum covers volume, generation, offset and data, so two intact needles at the
+//! same place have the same bytes. Verification (`check`) finds those that are not intact.
 //!
 //! Invariants: deleted needles never count, whether their space was returned or not; a sum does not depend on the order
 //! of the needles.
@@ -17,7 +17,7 @@ use crate::reader::blocking;
 use crate::volume::Volume;
 use crate::{VOLUME_HEADER_SIZE, VolumeError, VolumeSet};
 
-/// The live needles that begin in a part of a volume.
+/// The fingerprint of the live needles that begin in a part of a volume: their number and the sum of their hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NeedleSum {
     pub count: u64,
@@ -36,8 +36,8 @@ impl NeedleSum {
 }
 
 impl VolumeSet {
-    /// The sums of the parts between `bounds`, which rise: each part ends where the next one begins. Needles that end
-    /// after `through` are left out. Reads the volume's index journal.
+    /// Returns one sum for each part of the volume. `bounds` are increasing offsets, and each pair of adjacent offsets
+    /// delimits a part. Needles that end after `through` are left out. Reads the volume's index journal.
     ///
     /// # Errors
     /// `NoSuchVolume`, `WrongGeneration`, `Disk`.
@@ -63,8 +63,8 @@ impl VolumeSet {
         .await
     }
 
-    /// The keys and offsets of up to `count_max` live needles that begin in a part of a volume, by offset; as in
-    /// `needle_sums`.
+    /// The keys and offsets of up to `count_max` live needles that begin in a part of a volume, ordered by offset.
+    /// Needles that end after `through` are left out.
     ///
     /// # Errors
     /// As `needle_sums`.

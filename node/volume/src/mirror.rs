@@ -4,7 +4,7 @@
 //! the bytes anywhere: only complete needles are kept, and the caller continues from the returned end. Where the source
 //! has a gap, its deleted needles are skipped: this file gets the same gap, as a hole.
 //!
-//! Invariants: the returned end is durable, in the data and in the index journal, so that a start knows what was
+//! Invariants: the returned end is durable, in the data and in the index journal, so that recovery knows what was
 //! acknowledged; no byte that fails its checksum is written.
 
 use std::io::IoSlice;
@@ -99,7 +99,7 @@ impl Verified {
         self.pieces.len() > 1 || self.pieces.iter().any(|(offset, range)| offset + (range.len() as u64) < self.end)
     }
 
-    /// Keeps received bytes for `end`.
+    /// Records that this range of the received bytes is to be written at the file offset `self.end`.
     fn keep(&mut self, bytes: Range<usize>) {
         match self.pieces.last_mut() {
             Some((offset, last)) if *offset + last.len() as u64 == self.end => last.end = bytes.end,

@@ -1,7 +1,7 @@
 //! Restores the data file of a volume after it was deleted externally from its directory.
 //!
 //! While the file is still open, its bytes can be read and are written to a new file. Otherwise the volume is closed
-//! here, and counts as a missing copythat other nodes provide.
+//! here, and counts as a missing copy, which is recreated from other nodes.
 //!
 //! Invariants: only sealed volumes and mirrors are changed; the new file is durable before it is used.
 
@@ -31,7 +31,7 @@ impl VolumeSet {
             let is_sealed = matches!(volume.tail.lock().phase, Phase::Sealed { .. });
             if !is_sealed && volume.role != ReplicaRole::Mirror {
                 if volume.role == ReplicaRole::Secondary && volume.tail.lock().failed.is_none() {
-                    volume.fail(&"its data file was deleted"); // so that its primary ends the volume
+                    volume.fail(&"its data file was deleted"); // so that its primary seals the volume
                 }
                 return Err(VolumeError::Unsealed(volume.id()));
             }
@@ -44,13 +44,16 @@ impl VolumeSet {
                     set.reopen(&volume)?;
                     Ok(true)
                 }
-                // The needles of a packed volume are in another file, and its start writes this one again.
+                // The needles of a packed volume are in another file, and reopening the volume recreates the data file.
                 Err(error) if error.is_not_found() && volume.file.packed_through() > 0 => {
                     set.reopen(&volume)?;
                     Ok(true)
                 }
                 Err(error) if error.is_not_found() => {
-                    tracing::error!(volume = %volume.id(), "the file of a volume was deleted: it has to be copied again");
+                    tracing::error!(
+                        volume = %volume.id(),
+                        "the file of a volume was deleted: it has to be copied again"
+                    );
                     set.close(volume.id());
                     Ok(false)
                 }
@@ -76,7 +79,7 @@ fn copy_data(volume: &Volume) -> Result<(), DiskError> {
         let mut bytes = Vec::new();
         let size = PART_SIZE.min((committed - offset) as usize);
         if volume.data.append_at(&mut bytes, size, offset)? == 0 {
-            break; // the check finds what is missing
+            break; // verification will report the missing bytes
         }
         if bytes.iter().any(|byte| *byte != 0) {
             file.write_at(&[IoSlice::new(&bytes)], offset)?; // else it stays a hole

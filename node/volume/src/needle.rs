@@ -17,9 +17,9 @@
 //!
 //! The checksum covers the needle's position (volume, generation, offset: 16 bytes that are not stored), the header
 //! from byte 4 on, and then either the block table or, without one, the data. Verification therefore rejects a needle
-//! that was written to the wrong place, and one inside the data of another (a volume file stored as an object); a range
-//! of a large needle is verified by its blocks alone. The checksum is the first field because it is computed last and
-//! read first. See docs/formats/volume.md.
+//! that was written to the wrong place, and a needle inside the data of another needle (a volume file stored as an
+//! object). A range of a large needle is verified by its blocks alone. The checksum is the first field because it is
+//! computed last and read first. See docs/formats/volume.md.
 //!
 //! Invariants: bytes that pass `verify` are exactly those that `encode_front` and the data produced at that offset;
 //! every bit is covered, including the padding.
@@ -69,7 +69,7 @@ pub(crate) struct NeedleHeader {
     /// Bytes of data.
     pub(crate) length: u32,
     pub(crate) stamp: Timestamp,
-    /// The needles before it were durable when it was written.
+    /// This is the first needle of its group commit, so all earlier needles were durable when it was written.
     pub(crate) batch_first: bool,
 }
 
@@ -128,8 +128,8 @@ pub(crate) fn encode_front(
     table: &[u8],
     data: &[u8],
 ) -> Vec<u8> {
-    assert_eq!(header.length as usize, data.len(), "a header names its data's length");
-    assert_eq!(table.len(), table_size(header.length), "a table has an entry for each block");
+    assert_eq!(header.length as usize, data.len(), "the length in the header differs from the length of the data");
+    assert_eq!(table.len(), table_size(header.length), "the block table has the wrong size");
     let mut front = vec![0; NEEDLE_HEADER_SIZE];
     front[4..6].copy_from_slice(&MAGIC);
     front[6] = VERSION;
@@ -165,7 +165,8 @@ pub(crate) fn claimed(bytes: &[u8]) -> Option<NeedleHeader> {
     })
 }
 
-/// Verifies what the header's checksum covers: the front of a needle with a block table, all of one without.
+/// Verifies what the header's checksum covers: the header and the block table or, if there is no table, the header and
+/// the data.
 ///
 /// `bytes` starts at the needle and may be longer.
 pub(crate) fn verify_front(identity: FileIdentity, offset: u64, bytes: &[u8]) -> Result<NeedleHeader, NeedleError> {

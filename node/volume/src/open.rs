@@ -1,10 +1,10 @@
-//! Creates a volume's files, and recovers them at a start.
+//! Creates a volume's files, and recovers them at startup.
 //!
-//! The steps of a start, in this order: the state file identifies the volume; the index journal lists the needles up to
-//! some offset and the length that is known to be committed; the data after that offset is scanned; an end that a crash
-//! tore is truncated; then everything left is synced, because after a kill it may exist only in the page cache, and
-//! readers and mirrors may see only durable bytes (committed-bytes-only). The journals are synced last, because they
-//! only repeat what the data contains.
+//! The steps of recovery, in this order: the state file identifies the volume; the index journal lists the needles up
+//! to some offset and the length that is known to be committed; the data after that offset is scanned; an end that a
+//! crash tore is truncated; then everything left is synced, because after a kill it may exist only in the page cache,
+//! and readers and mirrors may see only durable bytes (committed-bytes-only). The journals are synced last, because
+//! they only repeat what the data contains.
 //!
 //! Invariants: acknowledged bytes are never truncated; everything else that fails its checksum is listed and kept.
 
@@ -55,7 +55,7 @@ pub(crate) fn create(
     data.write_at(&[IoSlice::new(&file_header::encode(FileKind::Data, &file_header))], 0)?;
     data.sync_data()?;
     IndexJournal::create(&**disk, &files.index, &file_header)?;
-    // Written last, and synced with the directory: a volume with a state file has all its files.
+    // The state file is written last, and its directory is synced. So a volume with a state file has all its files.
     let state = VolumeState { volume, generation, epoch, code, role, phase, committed: VOLUME_HEADER_SIZE };
     state.write(&**disk, &files.state)?;
     open(disk, &files, changes)
@@ -93,7 +93,7 @@ pub(crate) fn holds_needles(disk: &dyn Disk, files: &Files) -> Result<bool, Disk
 }
 
 /// Switches to the packed needles of a volume, if there are any. Other packed files that a crash left are removed only
-/// when the volume is packed again, because here they could be the only remains of a damaged file.
+/// when the volume is packed again, because at this point they may be all that is left of a damaged file.
 fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHeader) -> Result<(), DiskError> {
     let mut best: Option<Packed> = None;
     for names in &files.packed {
@@ -106,8 +106,8 @@ fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHe
     best.map_or(Ok(()), |packed| file.use_packed(packed).map(drop))
 }
 
-/// Opens the volume file. The file of a packed volume has only a header, and is written again if it was deleted:
-/// otherwise the volume would count as missing, and a new copy would replace the packed needles.
+/// Opens the volume file. The file of a packed volume has only a header, and is recreated if it was deleted. Otherwise
+/// the volume would count as missing, and a new copy would replace the packed needles.
 fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskError> {
     let missing = match disk.open(&files.data) {
         Err(error) if error.is_not_found() => error,
@@ -142,7 +142,7 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
         (Ok(state), Ok(found))
             if (state.volume, state.generation) != (found.identity.volume, found.identity.generation) =>
         {
-            return Err(bad_file(files, format!("it is of volume {}", found.identity.volume)));
+            return Err(bad_file(files, format!("it belongs to volume {}", found.identity.volume)));
         }
         (Ok(state), Ok(_)) => state,
         (Ok(state), Err(reason)) => {
@@ -162,7 +162,7 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
                 committed: VOLUME_HEADER_SIZE,
             }
         }
-        (Err(error), Err(reason)) => return Err(bad_file(files, format!("{reason}, and its state: {error}"))),
+        (Err(error), Err(reason)) => return Err(bad_file(files, format!("{reason}; state file: {error}"))),
     };
     let identity = FileIdentity { volume: state.volume, generation: state.generation };
     let header = FileHeader { identity, code: state.code };
@@ -184,7 +184,8 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
     if let Some(reason) = &failed {
         tracing::error!(volume = %state.volume, reason, "volume failed at its start");
     }
-    // Missing needles had lower stamps: a volume that lost bytes closes no timestamp (closed-before-watermark).
+    // A volume that lost acknowledged bytes closes no timestamp, because that would cover the missing needles
+    // (closed-before-watermark).
     let closed = if recovered.acknowledged > recovered.committed { Timestamp::ZERO } else { recovered.last };
     let volume = Volume {
         identity,
@@ -278,7 +279,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Reads what `sorted` does not cover: the journals, and the data after them.
+    /// Reads what `sorted` does not cover: the rest of both journals, and the needles that the index journal does not
+    /// list yet.
     fn run(&self, sorted: Option<SortedIndex>) -> Result<(Recovered, LoadedDeletes), VolumeError> {
         let covered = sorted.as_ref().map_or(Covered::NOTHING, SortedIndex::covered);
         let mut recovered = self.needles(sorted.map_or_else(Index::default, Index::with_sorted), covered.journal)?;
@@ -330,7 +332,8 @@ impl Recovery<'_> {
             // The journal shows which needles are missing. They are repaired like other damage.
             tracing::error!(volume = %self.state.volume, length, recorded, "a volume's file has lost its end");
             journal.append_damaged(&missing)?;
-            journal.sync()?; // before the file length stops showing that they are missing
+            // Sync before the file is extended: after that, its length no longer shows that needles are missing.
+            journal.sync()?;
             self.data.truncate(recorded)?;
             self.data.sync_data()?;
             loaded.damaged.append(&mut missing);
@@ -363,7 +366,10 @@ impl Recovery<'_> {
             if is_ahead(&**self.data, cut, length)? {
                 must_sync = cut > journaled; // zeros that reappear after a power cut are truncated again
             } else {
-                tracing::warn!(volume = %self.state.volume, at = cut, bytes = length - cut, ?evidence, "torn end of a volume cut");
+                tracing::warn!(
+                    volume = %self.state.volume, at = cut, bytes = length - cut, ?evidence,
+                    "truncating the torn end of a volume"
+                );
             }
             self.data.truncate(cut)?;
             behind.needles.retain(|found| found.offset < cut);
@@ -402,7 +408,8 @@ impl Recovery<'_> {
         Ok(Recovered { index, journal, committed, durable, pending, acknowledged, last, damaged, failed })
     }
 
-    /// committed-bytes-only: a replica beyond the sealed length truncates before it serves. Returns the file's length.
+    /// committed-bytes-only: a file that is longer than the sealed length is truncated before it serves reads. Returns
+    /// the file's length.
     fn cut_to_sealed(&self, sealed: Option<u64>) -> Result<u64, VolumeError> {
         let length = self.data.length()?;
         match sealed {
@@ -416,7 +423,7 @@ impl Recovery<'_> {
     }
 }
 
-/// Adds the needles to the index. Returns what the journal lists, in the order of the offsets.
+/// Adds the needles to the index. Returns the entries for the index journal, ordered by offset.
 fn insert(index: &mut Index, scan: &Scan) -> Vec<Entry> {
     let entries = scan.entries();
     for (key, place) in entries.iter().filter(|entry| as_gap(entry).is_none()) {

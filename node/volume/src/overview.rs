@@ -46,7 +46,7 @@ impl Changes {
         self.wake();
     }
 
-    /// Wakes the subscribers for a change that no summary shows.
+    /// Wakes the subscribers. Call it directly for a change that affects no summary.
     pub(crate) fn wake(&self) {
         self.counter.send_modify(|changes| *changes += 1);
     }

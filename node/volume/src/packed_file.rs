@@ -1,8 +1,9 @@
 //! The volume file as its users see it, whether its bytes are in place or packed.
 //!
 //! A packed volume has its live bytes in another file, one run after the other without the space between them, and its
-//! volume file is cut to the header. A table locates each run. It is a `sorted_index` whose keys are the offsets of the
-//! runs. Between the runs, readers see gaps (`gap`). So offsets never change for any reader (offsets-never-move).
+//! volume file is cut to the header. A run is a sequence of adjacent live needles. A table locates each run: it is a
+//! `sorted_index` whose keys are the volume offsets of the runs. Between the runs, readers see gaps (`gap`). So offsets
+//! never change for any reader (offsets-never-move).
 //!
 //! Without the table nothing could be read, so there are two copies of it.
 //!
@@ -24,7 +25,8 @@ use crate::journal::Entry;
 use crate::needle::{FileIdentity, NEEDLE_HEADER_SIZE};
 use crate::sorted_index::SortedIndex;
 
-/// Fills a buffer from an offset of a file; false if that would wait for the device and must not.
+/// Fills a buffer from an offset of a file; a non-blocking implementation returns false if the read would wait for the
+/// device.
 pub(crate) type Read = dyn Fn(&dyn DiskFile, &mut [u8], u64) -> Result<bool, DiskError>;
 
 /// The names of a packed file and of the copies of its table.
@@ -65,7 +67,7 @@ pub(crate) struct VolumeFile {
 }
 
 impl Packed {
-    /// `None` if there is none, or an unfinished one.
+    /// Opens a packed file. Returns `None` if it is missing or unfinished.
     pub(crate) fn open(disk: &dyn Disk, names: &PackedNames, header: &FileHeader) -> Result<Option<Self>, DiskError> {
         let mut places = Vec::new();
         for path in &names.places {
@@ -122,7 +124,8 @@ impl Packed {
         Ok(true)
     }
 
-    /// Puts the header of a gap into a buffer that starts at `offset`, as far as it belongs there.
+    /// `buffer` holds the volume's bytes from `offset` on. Copies the part of the gap's header that overlaps the buffer
+    /// into it.
     fn put_gap(&self, buffer: &mut [u8], offset: u64, gap: Range<u64>) {
         let end = offset + buffer.len() as u64;
         let part = gap.start.max(offset)..(gap.start + NEEDLE_HEADER_SIZE as u64).min(end);

@@ -5,8 +5,8 @@
 //! the packed file (`packed_file`), and the volume file is cut. A packed file does not change: when many of its needles
 //! are deleted, the volume is packed again, into a file with another name.
 //!
-//! Invariants: only sealed volumes and mirrors that do not grow are packed, without damaged ranges; packing frees at
-//! least as many bytes as it writes.
+//! Invariants: a volume is packed only if it has no damaged ranges and is either sealed or a mirror that is not
+//! growing; packing frees at least as many bytes as it writes.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -75,7 +75,8 @@ impl Packing {
         let [first, second] = &volume.files.packed;
         let names = if volume.file.packed_names().as_ref() == Some(first) { second.clone() } else { first.clone() };
         names.remove(&*volume.disk)?; // left by a crash
-        // Else a power cut could bring back an old table for the new file, which would then count as complete.
+        // Sync the removal. Otherwise a power cut could bring back an old table for the new file, which would then
+        // count as complete.
         volume.disk.sync_directory(names.data.parent().unwrap_or(Path::new(".")))?;
         let file = volume.disk.create(&names.data)?;
         let header = FileHeader { identity: volume.identity, code: volume.code };
@@ -171,7 +172,7 @@ impl Packing {
             return Err(invalid(&self.names.data, "what was just written can't be read").into());
         };
         if volume.tail.lock().stopping {
-            return Ok(false); // its files are being deleted, and these may have been overlooked
+            return Ok(false); // the volume is being deleted, and the deletion may have missed the new files
         }
         self.is_done = true;
         let before = volume.file.use_packed(packed).map_err(|error| volume.fail(&error))?;
@@ -196,7 +197,8 @@ impl VolumeSet {
         self.opened(volume).is_ok_and(|volume| volume.wants_packing())
     }
 
-    /// Begins to pack a sealed volume or a mirror. Only one may be packed at a time.
+    /// Begins to pack a sealed volume or a mirror. The caller must not start a second packing before the first has
+    /// ended.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Unsealed`, `DiskFull`, `Disk`.

@@ -28,7 +28,8 @@ const INLINE_READ_SIZE_MAX: u64 = 256 << 10;
 
 const HEADER_SIZE: u64 = NEEDLE_HEADER_SIZE as u64;
 
-/// Reads that many bytes from an offset; `None` if that would wait for the device, or if the file is shorter.
+/// Takes a size and an offset, and reads these bytes; `None` if that would wait for the device, or if the file is
+/// shorter.
 type Read<'a> = &'a dyn Fn(usize, u64) -> Result<Option<Vec<u8>>, DiskError>;
 
 /// One read of a needle's data.
@@ -98,7 +99,7 @@ pub(crate) fn locate(volume: &Volume, fid: Fid) -> Result<NeedleLocation, Volume
 }
 
 /// Returns bytes of the volume file without verifying them; the caller does. Fewer than `size_max` at the committed
-/// end. If they start with a deleted needle whose bytes are gone, they start with the header of a gap instead.
+/// end. If `offset` is at a deleted needle whose space was freed, the result starts with the header of a gap instead.
 pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) -> Result<Bytes, VolumeError> {
     let committed = volume.committed();
     if offset > committed {
@@ -119,7 +120,8 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
         volume.data.append_at(&mut buffer, size as usize, offset)?;
         drop(unchanged);
         if !starts_whole(&volume, offset, &buffer) {
-            // The caller already has a part of a range that is a gap here, and continues in the middle of the gap.
+            // The caller copied the first needles of this gap before their space was freed, and now continues in the
+            // middle of the gap. Return a gap header for the rest.
             let runs = deleted_runs(&volume)?;
             if let Some(run) = runs.iter().find(|run| run.contains(&offset) && run.end - offset >= HEADER_SIZE) {
                 buffer[..NEEDLE_HEADER_SIZE].copy_from_slice(&gap::encode(volume.identity, offset, run.end));
@@ -130,7 +132,8 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
     .await
 }
 
-/// Returns false if the bytes from `offset` on start with a needle whose space was freed, as far as the bytes show.
+/// Returns false if the bytes from `offset` on start with a needle whose space was freed. Returns true if `bytes` is
+/// too short to decide.
 fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
     if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || volume.space().deleted_bytes == 0 {
         return true;

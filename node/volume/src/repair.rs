@@ -1,7 +1,7 @@
 //! Repairs a replica with the bytes of another one: live needles are byte-identical, so a repair copies a range.
 //!
 //! The caller decides which replica to copy from. Invariants: only verified needles are written; a repaired range is
-//! read back before it counts as intact; an unfinished copy does not count as a replica until `seal_at` ends it
+//! read back before it counts as intact; an unfinished copy does not count as a replica until `seal_at` seals it
 //! (seal-keeps-acknowledged).
 
 use std::ops::Range;
@@ -16,11 +16,11 @@ use crate::state::Phase;
 use crate::volume::Volume;
 use crate::{DamagedRange, VolumeError, gap};
 
-/// Longest range that is repaired at once: it holds any needle.
+/// Longest range that is repaired at once. The largest needle fits into it.
 pub const REPAIR_SIZE_MAX: u64 = 2 * NEEDLE_SPAN_MAX;
 
-/// The damaged ranges that can be repaired, by offset. Needles that follow each other are in one range, so that a lost
-/// end of a file does not cost a request and a sync for each.
+/// The damaged ranges that can be repaired, by offset. Adjacent needles are merged into one range, so that repairing
+/// the lost end of a file does not cost a request and a sync per needle.
 pub fn damaged_parts(damaged: &[DamagedRange]) -> Vec<Range<u64>> {
     let is_needles = |range: &&DamagedRange| range.offset >= VOLUME_HEADER_SIZE && range.length <= REPAIR_SIZE_MAX;
     let ranges = damaged.iter().filter(is_needles).map(|range| range.offset..range.offset + range.length);
@@ -40,7 +40,7 @@ pub fn damaged_parts(damaged: &[DamagedRange]) -> Vec<Range<u64>> {
 struct Content {
     needles: Vec<(NeedleKey, NeedleLocation)>,
     gaps: Vec<Range<u64>>,
-    /// The bytes, with gaps that end inside the range.
+    /// The bytes to write. A gap that extends past the range is shortened to end with it.
     bytes: Vec<u8>,
 }
 
@@ -52,7 +52,7 @@ impl Content {
         while at < end {
             let from = (at - offset) as usize;
             if let Some(gap_end) = gap::decode(volume.identity, at, &data[from..]) {
-                // The other replica has deleted more than what is damaged here.
+                // The other replica's gap may extend past the damaged range.
                 let gap = at..gap_end.min(end);
                 let header = gap::encode(volume.identity, at, gap.end);
                 content.bytes[from..from + NEEDLE_HEADER_SIZE].copy_from_slice(&header);
@@ -112,8 +112,8 @@ fn reveal(volume: &Volume, intact: Range<u64>, needles: Vec<(NeedleKey, NeedleLo
     volume.tail.lock().damaged.retain(is_damaged);
 }
 
-/// Removes ranges from the list of damage whose bytes are intact: they were repaired after the journal had listed them.
-/// Blocks.
+/// Reads the damaged ranges again, and removes those that are intact from the list. The journal still lists a range
+/// after it was repaired. Blocks.
 pub(crate) fn recheck(volume: &Volume) {
     let damaged = volume.tail.lock().damaged.clone();
     for range in damaged_parts(&damaged) {

@@ -1,16 +1,17 @@
 //! The file of a replica: writes and syncs batches, and commits those that all replicas have.
 //!
-//! If there are several, the protocol between them (`node/volume-replicas`) decides what to write, where to send it,
-//! and when it is committed. The only replica of a volume commits each batch at once (`appender`). Blocks on the disk;
-//! not for async tasks.
+//! If a volume has several replicas, the protocol between them (`node/volume-replicas`) decides what to write, where to
+//! send it, and when it is committed. The only replica of a volume commits each batch at once (`appender`). Blocks on
+//! the disk; not for async tasks.
 //!
 //! Invariants:
-//! - A batch is one write and one sync, started when the previous batch is durable, so that the flag of its first
-//!   needle is correct on every replica (`scan::cut_at`).
-//! - Each offset is written once if there are other replicas: a failed write fails this one, because the others may
-//!   already have the bytes. After a write that failed on a full disk, the file can be sealed, copied to and freed like
-//!   any other.
-//! - Before a batch is sent anywhere, a full disk refuses its needles and nothing else.
+//! - A batch is one write and one sync, started when the previous batch is durable, so that the `batch_first` flag of
+//!   its first needle is correct on every replica (`scan::cut_at`).
+//! - If there are other replicas, each offset is written only once. A failed write fails this replica, because the
+//!   others may already have the bytes. After a write that failed on a full disk, the file can still be sealed, be
+//!   filled from another replica and have its space freed.
+//! - If the disk is found to be full before a batch is sent anywhere, only the needles of that batch are refused. The
+//!   replica does not fail.
 //! - Only durable bytes are committed, and none after the volume is fenced (seal-keeps-acknowledged).
 
 use std::collections::{HashSet, VecDeque};
@@ -170,8 +171,8 @@ impl ReplicaFile {
         (tail.epoch, tail.durable, tail.committed)
     }
 
-    /// Gives needles offsets after the durable end, and stamps. Not for secondaries; it writes nothing. If the disk has
-    /// no room for them, all are refused with `DiskFull`.
+    /// Assigns each needle a stamp and an offset after the durable end. Writes nothing, and must not be called on a
+    /// secondary. If the disk has no room for the needles, all are refused with `DiskFull`.
     pub fn place(&self, needles: &[NewNeedle]) -> PlacedNeedles {
         const ZEROS: &[u8] = &[0; ALIGNMENT as usize];
         self.volume.begin_flight();
@@ -250,7 +251,8 @@ impl ReplicaFile {
         Ok(batch.end)
     }
 
-    /// Writes, syncs and commits a batch of the only replica. Also after a fence, which waits for what is queued.
+    /// Writes, syncs and commits a batch of the only replica. This is allowed after a fence too, because the fence
+    /// waits for the queued appends.
     ///
     /// # Errors
     /// `DiskFull`: the volume accepts the next batch. After any other error it has failed.
@@ -278,7 +280,7 @@ impl ReplicaFile {
         Ok(())
     }
 
-    /// Removes what a write that found no space has left. No other replica has the bytes.
+    /// Truncates the partial write after an out-of-space error. No other replica has the bytes.
     fn undo_write(&self, error: &DiskError) -> VolumeError {
         let refusal = self.volume.undo_write();
         if matches!(refusal, VolumeError::DiskFull(_)) {
@@ -288,8 +290,8 @@ impl ReplicaFile {
         refusal
     }
 
-    /// Commits the bytes up to `to`, which every replica has, or up to the local durable end: they become readable, and
-    /// the index journal records them.
+    /// Commits the bytes up to `to`, but not past the local durable end. Every replica must have them. They become
+    /// readable, and the index journal records them.
     ///
     /// # Errors
     /// `Sealed` once the volume is fenced, because the seal then decides; `Failed`.

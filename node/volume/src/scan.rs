@@ -1,4 +1,4 @@
-//! Reads needles from a volume file that no journal covers: after a crash, or to rebuild the index.
+//! Reads needles from a part of a volume file that no journal covers: after a crash, or to rebuild the index.
 //!
 //! `scan` returns the contents; `cut_at` decides which part of them a crash tore. Neither changes anything.
 //!
@@ -91,7 +91,10 @@ pub(crate) fn scan_part(
         if offset - shown >= PROGRESS_EVERY_BYTES {
             shown = offset;
             let percent = (offset - from) * 100 / (to - from);
-            tracing::info!(volume = %identity.volume, percent, bytes = offset - from, of = to - from, "scanning a volume");
+            tracing::info!(
+                volume = %identity.volume, percent, bytes = offset - from, of = to - from,
+                "scanning a volume"
+            );
         }
         offset = match look(&mut window, identity, offset)? {
             Seen::Whole(header) => {
@@ -160,8 +163,8 @@ fn next_whole(window: &mut Window, identity: FileIdentity, offset: u64) -> Resul
 /// What is known about the range that is examined for a torn end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// A volume of this datacenter whose index journal proves that everything before the range was acknowledged, and
-    /// which was written in group commits.
+    /// A volume of this datacenter, written in group commits. Its index journal proves that everything before the range
+    /// was acknowledged.
     Own,
     /// A mirror whose index journal is synced with each append: nothing in the range was acknowledged.
     Mirror,
@@ -183,7 +186,7 @@ pub(crate) fn cut_at(scan: &Scan, end: u64, evidence: Evidence) -> Option<u64> {
         Evidence::None => scan.needles.iter().rfind(|found| found.whole).map(|found| found.offset),
     };
     let torn = scan.damaged.iter().find(|range| proven.is_none_or(|proven| range.offset > proven))?;
-    assert!(torn.offset < end, "damage lies in the examined range");
+    assert!(torn.offset < end, "the damage lies outside the examined range");
     Some(torn.offset)
 }
 
@@ -220,7 +223,7 @@ mod tests {
             ..Scan::default()
         };
         assert_eq!(cut_at(&scan, 264, Evidence::Own), Some(144));
-        assert_eq!(cut_at(&scan, 264, Evidence::None), Some(224), "without proof no whole needle is cut");
+        assert_eq!(cut_at(&scan, 264, Evidence::None), Some(224), "without a journal, intact needles must be kept");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! All volumes on a node's disk, its own and mirrors: the interface of this crate.
+//! The interface of this crate: all volumes on a node's disk, both this datacenter's own volumes and mirrors.
 //!
 //! It finds a volume and passes the call on. Callers decide which volume to write to, which datacenters mirror it, and
 //! when it is sealed.
@@ -102,7 +102,7 @@ impl VolumeSet {
             return Err(VolumeError::BadFile { file: files.data.display().to_string(), reason });
         }
         let volume = open::open(&self.disk, &files, &self.changes)?;
-        // At once, so that a start never needs memory for the needles of all volumes.
+        // Sort the index now, so that startup never holds the indexes of all volumes in memory.
         if volume.wants_sorting()
             && let Err(error) = volume.sort_index()
         {
@@ -142,7 +142,7 @@ impl VolumeSet {
         self.open_one(&format!("{}-{}", volume.id(), volume.identity.generation), true)
     }
 
-    /// Forgets a volume; what is left of its files stays.
+    /// Removes a volume from the set. Its remaining files stay on the disk.
     pub(crate) fn close(&self, volume: VolumeId) {
         self.slots.write().remove(&volume);
         self.changes.report(volume);
@@ -184,8 +184,8 @@ impl VolumeSet {
         self.create_as(header, ReplicaRole::Secondary, Phase::Open)
     }
 
-    /// Starts a copy of a sealed volume with the header's epoch: `fill` appends the bytes, `seal_at` ends it. A short
-    /// local replica continues from its durable end. Blocks on the disk.
+    /// Starts a copy of a sealed volume with the header's epoch: `fill` appends the bytes, `seal_at` completes the
+    /// copy. An incomplete local replica continues from its durable end. Blocks on the disk.
     ///
     /// # Errors
     /// As `create`; `StaleEpoch` when the local replica is sealed.
@@ -219,8 +219,8 @@ impl VolumeSet {
     /// If the caller cancels while it waits, the needle may still be appended.
     ///
     /// # Errors
-    /// If `take_another` is true, the caller may append to another volume at once; `DiskFull`, `Clock`, `KeyUsed`,
-    /// `NeedleTooLarge`, `ShuttingDown`. After `Failed` it is unknown whether the needle is in the volume.
+    /// If the error's `take_another` is true, the caller may append to another volume at once; `DiskFull`, `Clock`,
+    /// `KeyUsed`, `NeedleTooLarge`, `ShuttingDown`. After `Failed` it is unknown whether the needle is in the volume.
     pub async fn append(
         &self,
         volume: VolumeId,
@@ -477,8 +477,8 @@ impl VolumeSet {
         Some(self.slot(volume).ok()?.volume.space())
     }
 
-    /// Finds the space of deleted needles in a sealed volume or a mirror; the steps of the result return
-    /// it to the file system. Reads both journals of the volume.
+    /// Finds the space of deleted needles in a sealed volume or a mirror. Each `step` of the returned `HolePunch` gives
+    /// some of it back to the file system. Reads both journals of the volume.
     ///
     /// # Errors
     /// `Unsealed`, `Failed`, `Disk`.
@@ -487,8 +487,8 @@ impl VolumeSet {
         blocking(move || HolePunch::plan(volume)).await
     }
 
-    /// Deletes the files of a volume. The registry has committed that it was dropped here (`rows-delete-files`). May be
-    /// repeated.
+    /// Deletes the files of a volume. Call it only after the registry has committed the removal of this copy
+    /// (`rows-delete-files`). May be repeated.
     ///
     /// # Errors
     /// `Disk`: some files are left.
@@ -573,7 +573,7 @@ impl VolumeSet {
                 Ok(())
             });
             if let Err(error) = settled.await {
-                tracing::warn!(%error, "volume not settled at shutdown; its next start scans more");
+                tracing::warn!(%error, "could not record the committed length at shutdown; recovery will scan more");
             }
         }
     }

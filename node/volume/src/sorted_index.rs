@@ -5,8 +5,8 @@
 //!   64  checksum  u32  CRC32C of its place in this file and of everything after this field
 //!   68  magic     "Ms", version u8 1, zero u8
 //!   72  needles, bytes of their data, bytes of the volume file that they occupy: u64 each
-//!   96  the index journal that is taken into account: position, through, stamp: u64 each
-//!  120  the delete journal that is taken into account: position, entries, damaged ones: u64 each
+//!   96  covered part of the index journal: position, through, stamp: u64 each
+//!  120  covered part of the delete journal: position, entries, damaged entries: u64 each
 //!  144  zeros
 //! pages of 4096 bytes, each with 255 needles; the last one ends with zeros
 //!    0  checksum  u32  as above
@@ -53,7 +53,7 @@ const DAMAGED: &str = "a page fails its checksum";
 
 type Page = [u8; PAGE_SIZE];
 
-/// The journal positions that a sorted index covers. A start reads the journals after these positions.
+/// The journal positions that a sorted index covers. Recovery reads the journals from these positions on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Covered {
     pub(crate) journal: JournalPoint,
@@ -94,7 +94,7 @@ impl SortedIndex {
             return Ok(None);
         }
         let (total, covered) = decode_summary(summary);
-        let pages = usize::try_from(total.needles).expect("a volume has few needles").div_ceil(NEEDLES_IN_PAGE);
+        let pages = usize::try_from(total.needles).expect("the needle count fits into usize").div_ceil(NEEDLES_IN_PAGE);
         let mut directory = vec![0; DIRECTORY_HEADER_SIZE + pages * 8];
         let position = position_of(pages);
         let read = file.read_at(&mut directory, position)?;
@@ -112,7 +112,7 @@ impl SortedIndex {
         &self.path
     }
 
-    /// The sum of the needles that were live when the file was written.
+    /// The count and size of the needles that were live when the file was written.
     pub(crate) fn total(&self) -> Total {
         self.total
     }
@@ -135,7 +135,7 @@ impl SortedIndex {
         Ok(self.search(number, &self.read(number)?, key).map(|(_, place)| place))
     }
 
-    /// `get`, if that does not wait for the device.
+    /// Like `get`, but returns `None` instead of waiting for the device.
     pub(crate) fn get_cached(&self, key: NeedleKey) -> Option<Option<NeedleLocation>> {
         let Some(number) = self.page_of(key) else { return Some(None) };
         let mut page = [0; PAGE_SIZE];
@@ -144,8 +144,9 @@ impl SortedIndex {
         is_whole.then(|| self.search(number, &page, key).map(|(_, place)| place))
     }
 
-    /// For keys that are offsets, and lengths of runs: the runs that overlap with `range`, the last one before it, and
-    /// the first one after it. `None` if `read` does not wait.
+    /// For the table of a packed file, whose keys are the volume offsets of runs. Returns the runs that overlap
+    /// `range`. If an end of the range lies in a gap, the run beyond that gap is included. Returns `None` if `read`
+    /// would have to wait for the device.
     pub(crate) fn around(&self, range: Range<u64>, read: &Read) -> Result<Option<Vec<Entry>>, DiskError> {
         let mut found = Vec::new();
         for number in self.page_of(NeedleKey(range.start)).unwrap_or(0)..self.firsts.len() {
@@ -170,8 +171,8 @@ impl SortedIndex {
         Ok(Some(found))
     }
 
-    /// Deletes those needles that are here, and returns their sum. The order of the keys does not matter, but each page
-    /// is read once.
+    /// Marks the needles as deleted if they are in this index, and returns their count and size. The keys may be in any
+    /// order; each page is read only once.
     pub(crate) fn delete(&self, deletes: &[Delete]) -> Result<Total, DiskError> {
         let mut sorted = deletes.to_vec();
         sorted.sort_unstable();
@@ -193,7 +194,7 @@ impl SortedIndex {
         Ok(removed)
     }
 
-    /// Deletes the needles at and after `end`, and returns their sum.
+    /// Deletes the needles at and after `end`, and returns their count and size.
     pub(crate) fn cut(&self, end: u64) -> Result<Total, DiskError> {
         let mut removed = Total::default();
         for number in 0..self.firsts.len() {
@@ -205,8 +206,8 @@ impl SortedIndex {
         Ok(removed)
     }
 
-    /// Writes the live needles and `more`, which is sorted by key, to a new file; durable on return. A needle of `more`
-    /// replaces one with the same key.
+    /// Writes the live needles of `before` and the needles of `more`, which is sorted by key, to a new file; durable on
+    /// return. A needle of `more` replaces one with the same key.
     pub(crate) fn write(
         disk: &dyn Disk,
         path: &Path,
@@ -279,7 +280,7 @@ fn position_of(number: usize) -> u64 {
     ((number + 1) * PAGE_SIZE) as u64
 }
 
-/// Whether bytes that begin with their checksum belong to this position.
+/// Verifies the checksum in the first four bytes. It covers the other bytes and their position in the file.
 fn is_valid(identity: FileIdentity, position: u64, bytes: &[u8]) -> bool {
     bytes.len() >= 8 && checksum(&[&identity.place(position), &bytes[4..]]).to_le_bytes() == bytes[..4]
 }

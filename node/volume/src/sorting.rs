@@ -1,11 +1,11 @@
 //! Moves the indexes of sealed volumes and mirrors from memory to sorted files (`sorted_index`).
 //!
-//! A new file is written beside the old one, under the other of two names, while the volume is used. Deletes that come
-//! meanwhile are noted and repeated in it. After a crash, the next start uses any file that is whole, and reads the
-//! journals from where that file ends.
+//! A new file is written beside the old one, under the other of two names, while the volume is used. Deletes that
+//! arrive meanwhile are recorded and then applied to the new file. After a crash, the next start uses any file that is
+//! whole, and reads the journals from where that file ends.
 //!
-//! Invariants: a volume that accepts appends is never sorted; a file is used only if all needles that it covers are
-//! known, so not while damaged ranges wait for repair.
+//! Invariants: a volume that accepts appends is never sorted; a sorted file must list all needles that it covers, so
+//! none is written while damaged ranges wait for repair.
 
 use std::sync::atomic::Ordering;
 
@@ -40,8 +40,8 @@ impl Volume {
         is_usable && (matches!(tail.phase, Phase::Sealed { .. }) || self.role == ReplicaRole::Mirror)
     }
 
-    /// The sorted file names positions in both journals. Call this before one of them is written anew, and hold the
-    /// result until that is done: the next start then reads both journals.
+    /// The sorted file names positions in both journals. Call this before a journal is rewritten, and hold the returned
+    /// guard until that is done. It removes the sorted file, so the next start reads both journals in full.
     pub(crate) fn forget_positions(&self) -> Result<MutexGuard<'_, ()>, DiskError> {
         let sorting = self.sorting.lock();
         self.files.sorted.iter().try_for_each(|path| self.disk.remove(path))?;
@@ -73,8 +73,8 @@ impl Volume {
             let journal = appends.blocks.end();
             self.index.write().note_deletes();
             let index = self.index.read(); // no writer waits for the lock, so reads continue
-            // Deletes of needles that have not arrived yet are read again at the next start, and those of a damaged
-            // journal, which will be repaired.
+            // The next start must read the whole delete journal again if it has deletes of needles that have not
+            // arrived yet, or if it is damaged and will be repaired.
             let is_known = !index.has_early() && deletes.damaged == 0;
             let deletes = if is_known { deletes } else { Covered::NOTHING.deletes };
             (index.sorted().cloned(), index.in_memory_before(journal.through), Covered { journal, deletes })

@@ -105,7 +105,7 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(VolumeState::decode(&flipped).is_err(), "bit {bit} passed");
+            assert!(VolumeState::decode(&flipped).is_err(), "flipped bit {bit} was not detected");
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct VolumeHeader {
     pub code: ReplicaCode,
 }
 
-/// The role of a file for its volume. The numbers are those of the state file: never reused.
+/// The role of a file for its volume. The state file stores the variant's index, so never reorder or reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaRole {
     /// The only replica of its datacenter: durable bytes are committed.
@@ -93,14 +93,14 @@ pub struct VolumeStatus {
     /// The outcome of appends in flight at the last stop is undecided: more than `committed` may have been
     /// acknowledged.
     pub unsettled: bool,
-    /// An unfinished copy of a sealed volume: a needle that it does not contain may still exist.
+    /// An unfinished copy of a sealed volume: a needle that is missing here may still exist in another replica.
     pub filling: bool,
     /// Live needles.
     pub needles: u64,
     /// Bytes of data in live needles.
     pub bytes: u64,
     pub space: VolumeSpace,
-    /// Found at the start, by a scan or by a read.
+    /// Damaged ranges that were found at startup, by a scan or by a read.
     pub damaged: Vec<DamagedRange>,
     /// Damaged entries of the delete journal: deleted needles that may be readable again. Their objects' rows stay
     /// deleted.

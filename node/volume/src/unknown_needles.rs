@@ -38,8 +38,9 @@ pub struct UnknownNeedles {
 }
 
 impl VolumeSet {
-    /// The live needles from an offset on whose keys are not among `known`, which are sorted. `first_size` bytes of
-    /// each are returned, at most `BLOCK_SIZE`. Reads the volume's index journal.
+    /// Lists the live needles at or after the offset `from` whose keys are not in `known`. `known` must be sorted. The
+    /// first `first_size` bytes of each needle's data are returned, at most `BLOCK_SIZE`. Reads the volume's index
+    /// journal.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Disk`.
@@ -73,12 +74,12 @@ impl VolumeSet {
 }
 
 impl UnknownNeedles {
-    /// All needles that end at or before this offset are listed, known or deleted.
+    /// Each needle that ends at or before this offset is either listed, or known to the caller, or deleted.
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// Reads the next ones; `None` if there are no more.
+    /// Reads the next needles; `None` if there are no more.
     ///
     /// # Errors
     /// `Disk`.

@@ -9,8 +9,8 @@
 //!   readers and mirrors see nothing after it (committed-bytes-only).
 //! - Every needle with a stamp up to `closed` is before `committed`, and no later append gets such a stamp
 //!   (closed-before-watermark).
-//! - A failed volume stays failed: it acknowledges nothing more (failed-sync-is-final). Only one that found no space
-//!   can be sealed and used again.
+//! - A failed volume stays failed: it acknowledges nothing more (failed-sync-is-final). Only a volume that failed on a
+//!   full disk can be sealed and used again.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -35,12 +35,13 @@ use crate::{DamagedRange, FenceReport, ReplicaRole, VolumeError, VolumeHeader, V
 
 /// Most damaged ranges that are listed for one volume.
 const DAMAGED_RANGES_MAX: usize = 65_536;
-/// The index journal of a volume of this datacenter is synced after this many bytes of needles, which limits what a
-/// start scans after a power cut.
+/// The index journal of a volume of this datacenter is synced after this many bytes of needles, which limits what
+/// recovery scans after a power cut.
 const JOURNAL_SYNC_EVERY_BYTES: u64 = 64 << 20;
-/// Disk space that needles leave free, in bytes, so that rows, deletes, raft and cursors continue when the disk is
-/// nearly full (full-disk-keeps-metadata). Deletes return space a minute or two later, and until then the metadata
-/// store writes its log, its write buffers and merged tables. `meridian_env::DiskRoom` says what happens with less.
+/// Disk space that needles must leave free, in bytes, so that rows, deletes, raft logs and cursors can still be written
+/// when the disk is nearly full (full-disk-keeps-metadata). Deletes return space a minute or two later, and until then
+/// the metadata store writes its log, its write buffers and merged tables. `meridian_env::DiskRoom` says what happens
+/// with less.
 pub const DISK_RESERVE_BYTES: u64 = 512 << 20;
 
 /// The paths of a volume's files.
@@ -89,10 +90,10 @@ pub(crate) struct Tail {
     pub(crate) closed: Timestamp,
     /// No later append gets a stamp up to this, but a needle in flight may have one.
     pub(crate) close_wanted: Timestamp,
-    /// The committed length recorded at the start: above `committed` when acknowledged bytes are missing.
+    /// The recorded committed length that startup found: above `committed` when acknowledged bytes are missing.
     pub(crate) acknowledged: u64,
-    /// The durable length at the start. Until all of it is committed, the committed length may be greater than recorded
-    /// here, because a power cut can lose the record.
+    /// The durable length at startup. While `committed` is below it, more than `committed` may have been acknowledged,
+    /// because a power cut can lose the record of a commit.
     pub(crate) found: u64,
     /// Whether there are stamped needles that are not committed yet.
     pub(crate) in_flight: bool,
@@ -106,9 +107,9 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    /// The volume accepts no more appends in this epoch. Bytes of a write that found no space are truncated or
-    /// overwritten from here on, so nothing keeps the file from being used. Its needles may still be durable elsewhere:
-    /// they stay in flight until the volume is sealed (closed-before-watermark).
+    /// The volume accepts no more appends in this epoch. This clears an out-of-space failure, because the bytes of the
+    /// failed write will be truncated or overwritten. The needles of that write may still be durable on other replicas,
+    /// so they stay in flight until the volume is sealed (closed-before-watermark).
     pub(crate) fn end_epoch(&mut self) {
         if std::mem::take(&mut self.found_no_space) {
             self.failed = None;
@@ -154,7 +155,7 @@ pub(crate) fn has_room(disk: &dyn Disk, path: &Path, bytes: u64) -> bool {
     disk.free_bytes(path).is_none_or(|free| free >= DISK_RESERVE_BYTES.saturating_add(bytes))
 }
 
-/// The index journal and when it was synced.
+/// The index journal, and the volume offset up to which it is synced.
 #[derive(Debug)]
 pub(crate) struct Journal {
     pub(crate) blocks: IndexJournal,
@@ -269,7 +270,8 @@ impl Volume {
         VolumeError::Failed { volume: self.id(), reason }
     }
 
-    /// Fails a replica that found no space: others may have written the same offsets. The next epoch continues.
+    /// Fails a replica that found no space: other replicas may have written the same offsets. The failure is cleared in
+    /// the next epoch.
     pub(crate) fn fail_without_space(&self, error: &dyn std::fmt::Display) -> VolumeError {
         {
             let mut tail = self.tail.lock();
@@ -294,7 +296,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Truncates what a write that failed on a full disk left after the committed bytes.
+    /// Truncates the file to its committed length after a write has failed on a full disk.
     pub(crate) fn undo_write(&self) -> VolumeError {
         self.ahead.cut();
         match self.data.truncate(self.committed()) {
@@ -330,7 +332,7 @@ impl Volume {
             }
         }
         let mut tail = self.tail.lock();
-        assert!(to >= tail.committed, "a committed length never goes back");
+        assert!(to >= tail.committed, "the committed length must not decrease");
         tail.committed = to;
         tail.durable = tail.durable.max(to);
         tail.closed = tail.closed.max(last);
@@ -338,7 +340,7 @@ impl Volume {
         self.bump();
     }
 
-    /// Allows stamps to be assigned; they are not committed before `end_flight`.
+    /// Call before stamps are assigned. Until `end_flight`, `close_through` does not advance `closed`.
     pub(crate) fn begin_flight(&self) {
         self.tail.lock().in_flight = true;
     }
@@ -430,8 +432,8 @@ impl Volume {
         Ok(FenceReport { epoch: tail.epoch, length: tail.durable, committed: tail.committed })
     }
 
-    /// Ends a fenced volume at `length`. The record is written first: a replica that is longer is truncated before it
-    /// serves (committed-bytes-only), at its next start if the process stops here.
+    /// Ends a fenced volume at `length`. The state file is written first, and then a longer file is truncated. If the
+    /// process stops in between, the next start truncates the file before it serves reads (committed-bytes-only).
     pub(crate) fn seal_at(&self, epoch: Epoch, length: u64) -> Result<(), VolumeError> {
         let volume = self.id();
         let _lifecycle = self.lifecycle.lock();
@@ -479,7 +481,8 @@ impl Volume {
         };
         let mut new = Vec::new();
         for (key, at) in deletes {
-            // A repair may reveal a needle again that is not in the index, so its delete is recorded in any case.
+            // A needle in a damaged range may be missing from the index, and a repair would bring it back. So its
+            // delete is always recorded.
             let is_hidden = damaged.iter().any(|range| (range.offset..range.offset + range.length).contains(&at));
             let is_new = if at < committed { self.is_live(key, at) } else { !self.index.read().is_early(key, at) };
             if is_new || is_hidden {

@@ -7,7 +7,8 @@ use meridian_env::{DiskError, DiskFile};
 /// Minimum size of one read.
 const READ_SIZE: usize = 1 << 20;
 
-/// The same for reads from the device. The kernel reads ahead a little after each read, and those bytes are read twice.
+/// Minimum size of one read that bypasses the page cache. The kernel reads ahead a little after each read, and those
+/// bytes are read twice.
 const DEVICE_READ_SIZE: usize = 4 << 20;
 
 /// A file's bytes up to `end`; one range of them is in memory.

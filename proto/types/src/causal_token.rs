@@ -12,7 +12,7 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// The most datacenters of a cluster.
+/// The maximum number of datacenters in a cluster.
 const ORIGINS_MAX: usize = 254;
 /// A longer text is refused before it is decoded: 12 bytes per origin and the record's frame, in hex.
 const TEXT_LENGTH_MAX: usize = 2 * (12 * ORIGINS_MAX + 8);

@@ -1,5 +1,5 @@
 //! Replica codes `xyz`: copies beyond the first — x in other datacenters, y in other racks, z on other nodes of the
-//! rack. `topology` decides which codes a tree of machines can satisfy.
+//! rack. `topology` decides which codes a given layout of datacenters, racks and nodes can satisfy.
 
 use std::fmt;
 use std::str::FromStr;

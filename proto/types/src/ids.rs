@@ -215,8 +215,8 @@ bytes_id!(
     "cluster id"
 );
 bytes_id!(
-    /// A bucket: derived from its name and how often that name has been deleted, so that two datacenters that create
-    /// one name while disconnected create the same bucket (bucket-id-from-name).
+    /// The id of a bucket, derived from its name and from how often that name has been deleted. So two disconnected
+    /// datacenters that create the same name create the same bucket (bucket-id-from-name).
     BucketId,
     "bucket id"
 );

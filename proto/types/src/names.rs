@@ -15,16 +15,17 @@ use crate::limits::OBJECT_KEY_LENGTH_MAX;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error(
-        "bucket name {0:?}: 3 to 63 of a-z 0-9 . - , starting and ending with a letter or digit, and no IP address"
+        "bucket name {0:?}: must have 3 to 63 characters (a-z, 0-9, dots, hyphens), start and end with a letter or \
+         digit, and not be an IP address"
     )]
     Bucket(String),
     #[error("a key must not be empty")]
     KeyEmpty,
-    #[error("a key has at most 1024 bytes of UTF-8, this one {0}")]
+    #[error("a key has at most 1024 bytes of UTF-8, this one has {0}")]
     KeyTooLong(usize),
     #[error("a key must not contain a NUL byte")]
     KeyWithNul,
-    #[error("{kind} name {name:?}: 1 to 63 of a-z 0-9 - , starting and ending with a letter or digit")]
+    #[error("{kind} name {name:?}: must have 1 to 63 characters (a-z, 0-9, -), starting and ending with a-z or 0-9")]
     Label { kind: &'static str, name: String },
 }
 

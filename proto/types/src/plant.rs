@@ -5,7 +5,7 @@
 //! only other implementation is in `chaos`, which no binary depends on; a tidy test checks both.
 //!
 //! Invariants: a plant is chosen by its type when a value is made, and never from configuration, the environment or a
-//! build flag; code outside of the pure crates and `chaos` names no planted bug.
+//! build flag; code outside the pure crates and `chaos` names no planted bug.
 
 /// One bug, at one line of the shipped code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,17 +25,17 @@ pub enum Planted {
     CursorBeforeRows,
     /// A LIST that continues after a key skips all keys that start with that key.
     ListLosesRange,
-    /// A pull's cursor is compared by number alone (rollback-detected).
+    /// A pull's cursor is compared by its sequence number alone (rollback-detected).
     CursorNotCompared,
     /// A volume that was not known before its first report is left out of the minimum (closed-before-watermark).
     UnknownVolumeIgnored,
     /// Superseded bytes are released when all members see the newer version, not when all have its bytes
     /// (reclaim-after-all-members).
     ReclaimedAtStableMeta,
-    /// The parts of a completed upload are queued for reclaim although the object has their chunks
+    /// The parts of a completed upload are queued for reclaim although the object refers to their chunks
     /// (reclaim-after-all-members).
     CompletedPartsReclaimed,
-    /// A row may refer to needles that the search for unused ones has already passed (horizon-before-sweep).
+    /// A row may refer to needles that the sweep for unreferenced needles has already passed (horizon-before-sweep).
     HorizonIgnored,
     /// A member that has not reported yet is left out of the minimum instead of counting as zero
     /// (silent-member-counts-zero).
@@ -53,7 +53,7 @@ pub enum Planted {
     /// The response's token omits datacenters that the request's token names, if the response shows nothing of them
     /// (session-waits-for-token).
     SessionForgetsOrigin,
-    /// A bucket whose deletion was agreed on accepts mutations while it is frozen (freeze-bucket-everywhere).
+    /// A bucket that is frozen for its deletion still accepts mutations (freeze-bucket-everywhere).
     WriteFreezeIgnored,
     /// A partition accepts mutations of a bucket whose home is another datacenter (home-takes-all-writes).
     HomeIgnored,
@@ -78,11 +78,12 @@ pub enum Planted {
     CursorBeforeCopiedRows,
     /// A tombstone is not stored separately when its log entry is cut (trim-the-released).
     CutTombstonesForgotten,
-    /// A new datacenter copies a state before all members count it as having nothing (silent-member-counts-zero).
+    /// A new datacenter starts its full copy before all members count it as having nothing (silent-member-counts-zero).
     CopiedBeforeCounted,
     /// A relay reports its own closed timestamp for the logs that it passes on (any-member-relays).
     RelayClosesLog,
-    /// The survivors of a lost datacenter agree without a survivor that has not reported (one-adopter).
+    /// The survivors of a lost datacenter agree on the end of its logs although one of them has not reported
+    /// (one-adopter).
     SilentSurvivorIgnored,
     /// A comparison of two datacenters reports writes in transit as differences.
     FlightIsDifference,
@@ -92,7 +93,8 @@ pub enum Planted {
     EventLogTrimmed,
     /// An import overwrites keys that clients have written or deleted since it began (import-yields).
     ImportOverwritesWrites,
-    /// A partition takes the chunks of a rename that was decided as not taken (one-owner-after-a-move).
+    /// A partition accepts the chunks of a late rename although it has already reported that it did not take them
+    /// (one-owner-after-a-move).
     LateMoveAccepted,
     /// The bytes of an object that was renamed are reclaimed with its old name (one-owner-after-a-move).
     MovedBytesReclaimed,

@@ -51,7 +51,7 @@ impl Timestamp {
         Self(self.0.saturating_add(ms << Self::LOGICAL_BITS))
     }
 
-    /// Milliseconds from `earlier` to `self`, zero when it is not earlier.
+    /// Milliseconds from `earlier` to `self`, or zero if `earlier` is later.
     pub const fn ms_since(self, earlier: Timestamp) -> u64 {
         (self.0 >> Self::LOGICAL_BITS).saturating_sub(earlier.0 >> Self::LOGICAL_BITS)
     }

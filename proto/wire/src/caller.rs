@@ -1,13 +1,13 @@
 //! The identity of a request's sender: each request carries a `Caller`, which the server checks before it reads any
 //! other field.
 //!
-//! The certificate proves that a peer belongs to this cluster's authority, and names its node. The caller states its
-//! node and its protocol version, and `Members` requires that the two agree (identity-by-certificate). Nothing beyond
-//! that is authorised here.
+//! The certificate proves that a peer was certified by this cluster's certificate authority, and names its node. The
+//! `Caller` states a node and a protocol version. `Members` requires that the certificate and the `Caller` name the
+//! same node (identity-by-certificate). Nothing beyond that is authorised here.
 //!
 //! Both internal ports refuse a certificate that does not name a member before any route or service sees a request:
-//! `MembersOnly` at the gRPC port, `tls::Identity::rustls_server` at the bulk port. Neither port can be built without
-//! the members.
+//! `MembersOnly` at the gRPC port, `tls::Identity::rustls_server` at the bulk port. Neither port can be constructed
+//! without a `Members` value.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -41,10 +41,10 @@ pub fn is_forgotten(status: &tonic::Status) -> bool {
 /// of a forgotten datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallerError {
-    #[error("the request is of cluster {theirs}, this node is of {ours}")]
+    #[error("the request comes from cluster {theirs}, but this node belongs to cluster {ours}")]
     OtherCluster { ours: ClusterId, theirs: ClusterId },
     #[error(
-        "the request speaks protocol {theirs}, this node {PROTOCOL_VERSION_MIN} to {PROTOCOL_VERSION}: \
+        "the request speaks protocol {theirs}, but this node supports {PROTOCOL_VERSION_MIN} to {PROTOCOL_VERSION}: \
          upgrade the older of the two"
     )]
     Protocol { theirs: u32 },
@@ -102,8 +102,8 @@ impl PeerCertificates {
     }
 }
 
-/// The nodes of the cluster, by the names in their certificates (`tls::server_name`). Clones share them, so that a node
-/// that is added or removed is known to all ports at once.
+/// The nodes of the cluster, by the names in their certificates (`tls::server_name`). Clones share the list, so that a
+/// node that is added or removed is known to all ports at once.
 #[derive(Debug, Clone)]
 pub struct Members(Arc<RwLock<Known>>, LinkGate);
 
@@ -129,7 +129,7 @@ impl Members {
         )
     }
 
-    /// Closes connections from other datacenters during a drill.
+    /// The gate that closes connections from other datacenters during a drill.
     pub fn gate(&self) -> &LinkGate {
         &self.1
     }
@@ -156,7 +156,8 @@ impl Members {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner).members)
     }
 
-    /// Checks that the request's certificate is that of the node that it names. Fails for a node that is not a member.
+    /// Checks that the request's certificate belongs to `peer`, the node that the request claims to come from. Fails
+    /// for a node that is not a member.
     ///
     /// # Errors
     /// `OtherCertificate`.
@@ -200,7 +201,7 @@ fn names_any<'a>(certificate: &CertificateDer<'_>, names: impl IntoIterator<Item
     names.into_iter().any(is_named)
 }
 
-/// Refuses every request at the gRPC port, of any service, that did not arrive over a member's certificate.
+/// Refuses a request to any service of the gRPC port unless its connection presented a member's certificate.
 #[derive(Debug, Clone)]
 pub struct MembersOnly(pub(crate) Members);
 

@@ -1,5 +1,5 @@
-//! Channels to other nodes. The address to dial and the name that the peer must prove are separate, so that a proxy can
-//! be in between.
+//! Channels to other nodes. The address to dial is separate from the name that the peer's certificate must have, so
+//! that a proxy can be in between.
 //!
 //! A channel is lazy: it connects at the first call and reconnects after each failure by itself. It does not retry
 //! calls. Without the HTTP/2 keep-alive below, a channel never recovers from a partition that drops packets silently.
@@ -50,12 +50,12 @@ impl Default for LinkTimings {
 pub enum ChannelError {
     #[error("{address:?} is not HOST:PORT: {source}")]
     Address { address: String, source: tonic::transport::Error },
-    #[error("{server_name:?} is no server name")]
+    #[error("{server_name:?} is not a valid server name")]
     Name { server_name: String },
 }
 
-/// A lazy channel to `address` (`HOST:PORT`), where a node must prove to be `server_name` (`tls::server_name`). Call it
-/// within a tokio runtime.
+/// A lazy channel to `address` (`HOST:PORT`), whose peer must present a certificate for `server_name`
+/// (`tls::server_name`). Call it within a tokio runtime.
 ///
 /// # Errors
 /// `Address` or `Name` when the arguments are not usable; no connection is made here.
@@ -68,8 +68,8 @@ pub fn channel(
     Dialer::default().channel(address, identity, server_name, timings)
 }
 
-/// The endpoint of a channel. Its connector adds TLS, so that each connection uses the present certificate: tonic keeps
-/// the first one, and accepts `https` only with its own TLS.
+/// The endpoint of a channel. Its connector adds TLS, so that each connection uses the current certificate; tonic's own
+/// TLS would keep the first one. The scheme is `http`, because tonic accepts `https` only with its own TLS.
 pub(crate) fn endpoint(address: &str, timings: &LinkTimings) -> Result<Endpoint, ChannelError> {
     let bad_address = |source| ChannelError::Address { address: address.to_owned(), source };
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
@@ -84,8 +84,8 @@ pub(crate) fn endpoint(address: &str, timings: &LinkTimings) -> Result<Endpoint,
     Ok(endpoint)
 }
 
-/// A raft client with the raised message limit. The limit on what it sends is enforced by the server, which reports it
-/// clearly, while tonic's own limit on a client's messages appears as a broken connection.
+/// A raft client with the raised message limit. The size of requests is checked only by the server, which returns a
+/// clear error. With tonic's client-side limit, an oversized request would look like a broken connection.
 pub fn raft_client(channel: Channel) -> RaftClient<Channel> {
     RaftClient::new(channel).max_decoding_message_size(RAFT_MESSAGE_SIZE_MAX)
 }
@@ -95,7 +95,7 @@ pub fn replication_client(channel: Channel) -> ReplicationClient<Channel> {
     ReplicationClient::new(channel).max_decoding_message_size(REPLICATION_MESSAGE_SIZE_MAX)
 }
 
-/// A client of comparisons with the same limit as that of replication.
+/// A comparison client with the same message limit as the replication client.
 pub fn comparison_client(channel: Channel) -> ComparisonClient<Channel> {
     ComparisonClient::new(channel).max_decoding_message_size(REPLICATION_MESSAGE_SIZE_MAX)
 }

@@ -1,8 +1,8 @@
 //! Connections to other nodes: over TCP, or over a simulated network in tests. Both gRPC and bulk connections use it,
 //! so that injected faults affect both.
 //!
-//! Only channels have TLS and a deadline here. Other connections get them from their callers, in the same way over
-//! either network.
+//! This module adds TLS and a connect timeout only to gRPC channels. For other connections the caller adds them, in the
+//! same way on both networks.
 
 use std::fmt;
 use std::future::Future;
@@ -26,7 +26,7 @@ pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Pipe for S {}
 
-/// A connection of either network.
+/// A connection over TCP or over the simulated network.
 pub type BoxedPipe = Box<dyn Pipe>;
 
 type Connecting = Pin<Box<dyn Future<Output = io::Result<BoxedPipe>> + Send>>;
@@ -57,7 +57,8 @@ impl Dialer {
         Ok(Box::new(stream))
     }
 
-    /// The same network for connections to other datacenters: they break while `gate` is closed.
+    /// Returns a dialer for connections to other datacenters. They use the same network, but fail while `gate` is
+    /// closed.
     #[must_use]
     pub fn gated(&self, gate: &LinkGate) -> Self {
         let (dialer, gate) = (self.clone(), gate.clone());
@@ -106,7 +107,7 @@ impl fmt::Debug for Dialer {
     }
 }
 
-/// A bound port of either network.
+/// A listening port, on TCP or on the simulated network.
 pub trait Listener: Send + 'static {
     type Stream: Pipe;
 
@@ -119,7 +120,7 @@ impl Listener for TcpListener {
 
     async fn accept(&self) -> io::Result<TcpStream> {
         let (stream, _) = TcpListener::accept(self).await?;
-        let _ = stream.set_nodelay(true); // without it the link is slower, not wrong
+        let _ = stream.set_nodelay(true); // a failure only makes the link slower
         Ok(stream)
     }
 }

@@ -24,9 +24,9 @@ pub enum EntriesError {
     TooLarge { size_bytes: usize },
     #[error("unknown entry encoding {0}")]
     Encoding(i32),
-    #[error("the block has {got} bytes, announced were {announced}")]
+    #[error("the block has {got} bytes, but {announced} were announced")]
     Size { announced: usize, got: usize },
-    #[error("the block has {got} entries, announced were {announced}")]
+    #[error("the block has {got} entries, but {announced} were announced")]
     Count { announced: usize, got: usize },
     #[error("decompress the block: {0}")]
     Zstd(#[source] std::io::Error),

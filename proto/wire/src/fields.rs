@@ -91,7 +91,7 @@ pub fn code(field: &'static str, text: &str) -> Result<ReplicaCode, FieldError> 
 /// The log position in a message field.
 ///
 /// # Errors
-/// `Missing`, `Length` or `Range`, also for a position before the first entry with a hash, or after it without one.
+/// `Missing`, `Length` or `Range`, which is also returned if only one of the sequence and the hash is zero.
 pub fn position(field: &'static str, value: Option<&Position>) -> Result<LogPosition, FieldError> {
     let value = required(field, value)?;
     let position = LogPosition {
@@ -101,7 +101,7 @@ pub fn position(field: &'static str, value: Option<&Position>) -> Result<LogPosi
         hash: EntryHash(bytes16(field, &value.hash)?),
     };
     if (position.sequence == Sequence::ZERO) != (position.hash == EntryHash::START) {
-        return Err(range(field, "only the place before the first entry has the hash of zeros"));
+        return Err(range(field, "the sequence and the hash must both be zero or both be nonzero"));
     }
     Ok(position)
 }
@@ -211,7 +211,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn partition_positions_round_trip(p in 0u16..4096, dc in 1u8..=254, incarnation: u32, seq in 1u64.., tag in 1u8..) {
+        fn partition_positions_round_trip(
+            p in 0u16..4096, dc in 1u8..=254, incarnation: u32, seq in 1u64.., tag in 1u8..
+        ) {
             let position = LogPosition {
                 origin: DatacenterId::new(dc).unwrap(),
                 incarnation: Incarnation(incarnation),

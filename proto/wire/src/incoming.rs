@@ -2,7 +2,7 @@
 //! listeners that it binds itself.
 //!
 //! Invariants: a connection above the limit is closed before any byte of it is read, TLS included; a failing `accept`
-//! (no file descriptors) causes a pause and never ends the port.
+//! (no file descriptors) causes a pause and never closes the port.
 
 use std::future::Future;
 use std::io;
@@ -53,7 +53,7 @@ impl Stream for Incoming {
             match std::task::ready!(self.listener.poll_accept(context)) {
                 Ok((stream, _)) => {
                     if let Ok(place) = Arc::clone(&self.places).try_acquire_owned() {
-                        let _ = stream.set_nodelay(true); // without it the link is slower, not wrong
+                        let _ = stream.set_nodelay(true); // a failure only makes the link slower
                         return Poll::Ready(Some(Ok(Connection { stream, _place: place })));
                     }
                     drop(stream); // the peer sees a closed connection and retries later

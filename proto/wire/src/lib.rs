@@ -6,8 +6,8 @@
 //! Invariants:
 //! - A message of another cluster or of an unknown protocol version is refused (FAILED_PRECONDITION) before any other
 //!   field is read; a field out of range is refused (INVALID_ARGUMENT), never truncated.
-//! - No connection is made or accepted without both sides proving an identity of the cluster's own authority, and no
-//!   request is served if its certificate does not name a member.
+//! - No connection is made or accepted unless both sides present a certificate from the cluster's own certificate
+//!   authority, and no request is served if its certificate does not name a member.
 //! - Every message, window and wait has a named limit, in `limits` or `LinkTimings`.
 
 mod caller;

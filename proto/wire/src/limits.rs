@@ -7,7 +7,8 @@ use meridian_types::limits::{LOG_BATCH_SIZE_MAX, MUTATION_SIZE_MAX, PARTITIONS_M
 pub const RAFT_MESSAGE_SIZE_MAX: usize = 32 << 20;
 /// Largest message of the replication service: the batches of many partitions in one response.
 pub const REPLICATION_MESSAGE_SIZE_MAX: usize = 32 << 20;
-/// Most bytes of entries that a pull may request in one response; with one excess entry it still fits a message.
+/// Most bytes of entries that a pull may request in one response; the response still fits into a message if one entry
+/// exceeds this limit.
 pub const PULL_SIZE_MAX: usize = 16 << 20;
 /// Most cursors of one pull: every partition and the catalog.
 pub const PULL_CURSORS_MAX: usize = PARTITIONS_MAX as usize + 1;

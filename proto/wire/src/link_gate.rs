@@ -109,7 +109,7 @@ impl Members {
     }
 }
 
-/// The connections of the gRPC port: those from other datacenters break when the gate of `members` closes.
+/// Wraps the connections of the gRPC port: those from other datacenters break when the gate of `members` closes.
 pub fn gated<S, IO>(
     secured: S,
     members: &Members,
@@ -121,8 +121,9 @@ where
     secured.map(move |accepted| accepted.map(|stream| members.admit(stream)))
 }
 
-/// A connection that breaks when `cut` ends. That future is polled only while the gate is closed, and before the
-/// connection's task waits for its peer. Every other read and write costs only one check of a flag.
+/// A connection that breaks when the future `cut` completes. That future is polled in two cases only: while the gate is
+/// closed, and when an operation is about to wait for the peer. Every other read and write costs only one check of a
+/// flag.
 pub struct GatedStream<S> {
     stream: S,
     gate: LinkGate,

@@ -12,7 +12,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::caller::Members;
 
-/// Applies `authority`'s check, then that of the membership.
+/// Verifies the certificate with `authority`, then checks that it names a member.
 #[derive(Debug)]
 pub(crate) struct MemberVerifier {
     pub authority: Arc<dyn ClientCertVerifier>,

@@ -1,5 +1,5 @@
 //! Mutual TLS for the connections of the gRPC port. tonic's own TLS keeps its first certificate; here each connection
-//! uses the present one, so that a certificate is renewed while the port is open.
+//! uses the current one, so that a certificate can be renewed while the port is open.
 //!
 //! Invariants: a handshake ends within `HANDSHAKE_TIMEOUT` and never delays another; a connection without a
 //! certificate of the cluster's authority is never served.

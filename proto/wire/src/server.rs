@@ -38,8 +38,8 @@ pub fn server(members: Members, timings: &LinkTimings) -> Server<Layers> {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        // Over a slow link, requests arrive together with the end of their deadlines. The default of 20 would then
-        // close the connection.
+        // Over a slow link, many requests arrive together with the resets that their expired deadlines caused. With the
+        // default limit of 20 such streams, the server would close the connection.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_PER_CONNECTION_MAX as usize))
         .http2_max_header_list_size(HEADER_LIST_SIZE_MAX)
         .layer(InterceptorLayer::new(MembersOnly(members)))

@@ -3,10 +3,11 @@
 //! Each side presents a certificate of the cluster's own authority and refuses a peer that does not. A server also
 //! requires that the certificate names a member: the authority may have issued others, such as those of the client
 //! ports. A client requires the name of the intended node, `NODE.DC.meridian`, whatever address it dials: a proxy or an
-//! address translation may be in between. It does not issue certificates; `meridian init` does.
+//! address translation may be in between. This module does not issue certificates; `meridian init` does.
 //!
-//! Invariants: aws-lc-rs is the only provider; a server's configuration can't be built without client certificates, nor
-//! the bulk port's without the members; a private key is never printed, and one that other users can read is refused.
+//! Invariants: aws-lc-rs is the only crypto provider; every server configuration requires client certificates, and that
+//! of the bulk port also checks that they name a member; a private key is never printed, and one that other users can
+//! read is refused.
 
 use std::fmt;
 use std::fs;
@@ -28,7 +29,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use crate::caller::Members;
 use crate::member_verifier::MemberVerifier;
 
-/// The authority's certificate in a node's directory, or several while one replaces another.
+/// The CA certificate in a node's directory. The file holds several certificates while the CA is being replaced.
 pub const CA_FILE: &str = "ca.pem";
 /// The node's certificate, with `NODE.DC.meridian` among its names, for both server and client use.
 pub const CERTIFICATE_FILE: &str = "node.pem";
@@ -139,7 +140,7 @@ impl Identity {
         });
     }
 
-    /// Checks that one of the authorities has signed the certificate for this name (`server_name`).
+    /// Checks that one of the trusted CAs has signed the certificate for this name (`server_name`).
     ///
     /// # Errors
     /// Those of `from_pem`, or rustls's own reason.
@@ -161,7 +162,7 @@ impl Identity {
         self.loaded().certificate_pem.clone()
     }
 
-    /// The certificates of the authorities that it trusts.
+    /// The trusted CA certificates.
     pub fn authorities_pem(&self) -> String {
         self.loaded().ca_pem.clone()
     }

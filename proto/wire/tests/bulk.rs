@@ -77,14 +77,14 @@ async fn bulk_peers_of_another_authority_or_name_are_refused() {
     let ours = authority.node(NAME);
     let stranger = foreign.node_trusting("n2.dc-a.meridian", &authority.ca_pem());
     let (served, asked) = ping(ours.rustls_server(members()).unwrap(), stranger.rustls_client(), NAME).await;
-    assert!(served.is_err() && asked.is_err(), "a stranger as client");
+    assert!(served.is_err() && asked.is_err(), "a client of another CA was accepted");
 
     let impostor = foreign.node_trusting(NAME, &authority.ca_pem());
     let (served, asked) = ping(impostor.rustls_server(members()).unwrap(), ours.rustls_client(), NAME).await;
-    assert!(served.is_err() && asked.is_err(), "a stranger as server");
+    assert!(served.is_err() && asked.is_err(), "a server of another CA was accepted");
 
     let (served, asked) = ping(ours.rustls_server(members()).unwrap(), ours.rustls_client(), "n9.dc-a.meridian").await;
-    assert!(served.is_err() && asked.is_err(), "another node than the one meant");
+    assert!(served.is_err() && asked.is_err(), "a server with the wrong name was accepted");
 }
 
 #[tokio::test]

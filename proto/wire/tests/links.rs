@@ -79,7 +79,7 @@ async fn a_peer_without_a_certificate_is_refused() {
     let anonymous = Endpoint::from_shared(format!("https://{}", served.address)).unwrap().tls_config(tls).unwrap();
     let client = raft_client(anonymous.connect_lazy());
     assert!(exchange(&client, message(b"append")).await.is_err());
-    assert_eq!(served.calls.load(Ordering::Relaxed), 0, "nothing reached the service");
+    assert_eq!(served.calls.load(Ordering::Relaxed), 0, "the request reached the service");
 }
 
 #[tokio::test]
@@ -234,7 +234,7 @@ async fn a_channel_recovers_from_a_black_holed_connection() {
             }
         }
     };
-    let reply = tokio::time::timeout(Duration::from_secs(20), healed).await.expect("the channel recovers");
+    let reply = tokio::time::timeout(Duration::from_secs(20), healed).await.expect("the channel did not recover");
     assert_eq!(&reply.body[..], b"after");
 }
 
@@ -285,7 +285,7 @@ async fn connections_over_the_limit_are_closed_and_accepted_later() {
     let client = raft_client(channel(&address.to_string(), &identity, NAME, &timings()).unwrap());
     let until = tokio::time::Instant::now() + Duration::from_secs(10);
     while exchange(&client, message(b"room")).await.is_err() {
-        assert!(tokio::time::Instant::now() < until, "the places were never free again");
+        assert!(tokio::time::Instant::now() < until, "the connection slots were never released");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     task.abort();

@@ -53,11 +53,11 @@ fn no_stamp_is_issued_before_a_bound_is_durable() {
     assert_eq!(guard.next(wall(0)), Err(ClockError::WaitForBound { bound: wall(0), wait_ms: 0 }));
     let bound = guard.bound_wanted(wall(0)).unwrap();
     assert_eq!(bound, wall(SKEW_MS / 2));
-    assert!(guard.next(wall(0)).is_err(), "wanted is not yet durable");
+    assert!(guard.next(wall(0)).is_err(), "stamped before the bound was durable");
     guard.bound_persisted(bound);
     assert_eq!(guard.next(wall(0)), Ok(wall(0)));
     assert_eq!(guard.next(wall(250)), Ok(wall(250)));
-    let last_within = guard.next(wall(250)); // the bound itself was the last one
+    let last_within = guard.next(wall(250)); // the previous stamp was equal to the bound
     assert_eq!(last_within, Err(ClockError::WaitForBound { bound: wall(251), wait_ms: 0 }));
 }
 
@@ -96,7 +96,7 @@ fn a_restart_waits_until_stamps_of_the_earlier_run_have_passed() {
     assert_eq!(reborn.next(wall(10)), Err(ClockError::RestartWait { until: durable, wait_ms: 241 }));
     assert_eq!(reborn.next(wall(250)), Err(ClockError::RestartWait { until: durable, wait_ms: 1 }));
     assert_eq!(stamp(&mut reborn, wall(251)), wall(251));
-    assert_eq!(stamp(&mut reborn, wall(240)), wall(251).next(), "once it has waited it is an ordinary clock");
+    assert_eq!(stamp(&mut reborn, wall(240)), wall(251).next(), "the restart wait must not be repeated");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn a_remote_stamp_within_the_skew_is_merged() {
     guard.observe_remote(wall(0), wall(200)).unwrap();
     assert_eq!(stamp(&mut guard, wall(0)), wall(200).next());
     guard.observe_remote(wall(0), wall(100)).unwrap();
-    assert_eq!(guard.last(), wall(200).next(), "an older one changes nothing");
+    assert_eq!(guard.last(), wall(200).next(), "an older remote stamp changed the clock");
 }
 
 #[test]
@@ -235,11 +235,11 @@ fn a_majority_of_peers_decides_whether_the_wall_clock_is_valid() {
     stamp(&mut guard, wall(0));
     assert_eq!(guard.check_peers(&[], &[]), Ok(()));
     assert_eq!(guard.check_peers(&[3, -900], &[20]), Ok(()));
-    assert_eq!(guard.check_peers(&[900], &[3]), Ok(()), "half is not most");
+    assert_eq!(guard.check_peers(&[900], &[3]), Ok(()), "half of the peers is not a majority");
     let verdict = ClockError::PeersDisagree { disagreeing: 2, peers: 3, by_ms: 700 };
     assert_eq!(guard.check_peers(&[900], &[3, 700]), Err(verdict));
     assert_eq!((guard.next(wall(1)), guard.bound_wanted(wall(1))), (Err(verdict), None));
-    assert_eq!(guard.check_peers(&[], &[]), Err(verdict), "silence is no agreement");
+    assert_eq!(guard.check_peers(&[], &[]), Err(verdict), "silent peers must not clear the error");
     assert_eq!(guard.check_peers(&[], &[900]), Err(verdict));
     guard.check_peers(&[], &[1, 2, 700]).unwrap();
     assert_eq!(stamp(&mut guard, wall(1)), wall(1));
@@ -249,7 +249,7 @@ fn a_majority_of_peers_decides_whether_the_wall_clock_is_valid() {
 fn in_a_datacenter_of_two_the_faster_clock_stops() {
     let mut guard = ClockGuard::new(CONFIG, None);
     assert_eq!(guard.check_peers(&[], &[-700]), Ok(()), "another datacenter holds the stream instead");
-    assert_eq!(guard.check_peers(&[700], &[]), Ok(()), "this one is behind");
+    assert_eq!(guard.check_peers(&[700], &[]), Ok(()), "the slower clock must not stop");
     let verdict = ClockError::PeersDisagree { disagreeing: 1, peers: 1, by_ms: -700 };
     assert_eq!(guard.check_peers(&[-700], &[]), Err(verdict));
     assert_eq!(guard.next(wall(0)), Err(verdict));
@@ -338,13 +338,13 @@ proptest! {
                             given = stamp;
                         }
                         Err(error) => {
-                            prop_assert_eq!(guard.last(), last, "a refusal changes nothing: {}", error);
+                            prop_assert_eq!(guard.last(), last, "a refusal changed the clock: {}", error);
                             if let ClockError::WaitForBound { bound, wait_ms } = error {
                                 let wanted = guard.bound_wanted(wall(now_ms));
                                 prop_assert_eq!(wanted.is_some(), wait_ms == 0);
                                 prop_assert!(wanted.is_none_or(|wanted| wanted >= bound));
                                 let later = guard.bound_wanted(wall(now_ms + wait_ms));
-                                prop_assert!(later.is_some_and(|later| later >= bound), "waited in vain");
+                                prop_assert!(later.is_some_and(|later| later >= bound), "the wait was too short");
                             }
                         }
                     }

@@ -50,7 +50,7 @@ fn failures_are_repeated_with_growing_pauses_for_as_long_as_it_takes() {
             panic!("no pause")
         };
         assert!(until_ms - now_ms >= last_ms && until_ms - now_ms <= PAUSE_MS_MAX);
-        assert!(matches!(delivery.step(now_ms, DeliveryEvent::Tick), DeliveryEffect::Wait { .. }), "new entries");
+        assert!(matches!(delivery.step(now_ms, DeliveryEvent::Tick), DeliveryEffect::Wait { .. }), "pause ended early");
         last_ms = until_ms - now_ms;
         now_ms = until_ms;
         let again = DeliveryEffect::Read { after: at(0), events_max: EVENTS_IN_REQUEST_MAX };
@@ -88,7 +88,7 @@ fn an_event_that_is_always_refused_is_left_out_and_the_others_are_not() {
     assert!(delivery.problem().is_some());
     assert_eq!(resume(&mut delivery, &mut now_ms), DeliveryEffect::Read { after: at(1), events_max: 1 });
     assert_eq!(delivery.step(now_ms, read(3, 0)), DeliveryEffect::Read { after: at(3), events_max: 100 });
-    assert_eq!(delivery.problem(), None, "nothing waits any more");
+    assert_eq!(delivery.problem(), None, "a problem is shown although no event is pending");
 }
 
 #[test]

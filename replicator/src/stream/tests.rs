@@ -104,7 +104,7 @@ fn pending_batches_are_bounded_in_number() {
         assert_eq!(effects.contains(&pull(count + 1)), count + 1 < most, "{count}");
     }
     assert_eq!(stream.pulling(), None);
-    assert_eq!(step(&mut stream, 2, Event::Pulled(batch(most, most + 1))), [], "nobody has asked");
+    assert_eq!(step(&mut stream, 2, Event::Pulled(batch(most, most + 1))), [], "no pull was in flight");
     assert_eq!(step(&mut stream, 3, applied(0, 1)), [pull(most)]);
 }
 
@@ -128,7 +128,7 @@ fn pending_batches_are_bounded_in_bytes() {
     assert_eq!(effects[1], Effect::Pull { cursor: reached });
     let second = Batch { after: reached.position, entries: vec![large(2)], ..batch(0, 0) };
     let effects = step(&mut stream, 2, Event::Pulled(second));
-    assert_eq!(effects.len(), 1, "two are as much as may be in flight: {effects:?}");
+    assert_eq!(effects.len(), 1, "pulled although the byte limit is reached: {effects:?}");
     let effects = step(&mut stream, 3, Event::Applied { number: 0, cursor: reached });
     assert!(matches!(effects[..], [Effect::Pull { .. }]), "{effects:?}");
 }
@@ -252,7 +252,7 @@ fn failed_pulls_are_retried_with_exponential_backoff() {
     let effects = step(&mut stream, now_ms, Event::Pulled(batch(3, 3)));
     assert_eq!(effects, [pull(3), Effect::Report(StreamState::Pulling)]);
     let effects = step(&mut stream, now_ms, failed("again"));
-    assert_eq!(effects[0], Effect::Retry { after_ms: 100 }, "it begins anew after a success");
+    assert_eq!(effects[0], Effect::Retry { after_ms: 100 }, "a success must reset the backoff");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn a_skewed_stamp_holds_the_stream_and_reports_the_difference() {
     assert_eq!(effects, [Effect::Retry { after_ms: 700 }, Effect::Report(held.clone())]);
     assert_eq!(step(&mut stream, 700, Event::Tick), [pull(3)]);
     assert_eq!(step(&mut stream, 701, Event::Pulled(batch(3, 5))), [propose(1, 3, 5)]);
-    assert_eq!(stream.state(), &held, "a retry alone hides nothing");
+    assert_eq!(stream.state(), &held, "a retry alone must not clear the hold");
     let effects = step(&mut stream, 702, applied(1, 5));
     assert_eq!(effects[1..], [Effect::Report(StreamState::Pulling)]);
 }
@@ -413,7 +413,7 @@ proptest! {
             if committed.position.sequence.0 == HEAD && fates.len() == 0 {
                 break;
             }
-            prop_assert!(!under_way.is_empty(), "nothing would ever move it again: {stream:?}");
+            prop_assert!(!under_way.is_empty(), "the stream is stuck: {stream:?}");
             let (fate, which) = fates.next().unwrap_or((Fate::Works, 0));
             let event = match (under_way.remove(which % under_way.len()), fate) {
                 (_, Fate::Restart) => {

@@ -4,8 +4,8 @@
 //! local bytes reach a checkpoint's `committed`, the mirror is complete through its `closed`. Each value covers one
 //! volume only.
 //!
-//! Invariants: checkpoints increase in both values; a dropped checkpoint only delays; `complete_through` decreases only
-//! when the mirror set or the file generation has changed, and then to zero (closed-before-watermark).
+//! Invariants: checkpoints increase in both values; dropping a checkpoint only delays the watermark; `complete_through`
+//! decreases only when the mirror set or the file generation has changed, and then to zero (closed-before-watermark).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -25,7 +25,7 @@ pub(super) struct MirrorProgress {
     committed: u64,
     have: u64,
     complete_through: Timestamp,
-    /// The greatest `committed` that has been reached.
+    /// The `committed` of the last checkpoint that the local bytes have reached.
     settled: u64,
     checkpoints: VecDeque<Checkpoint>,
     /// Start → end, without overlaps.
@@ -59,7 +59,7 @@ impl MirrorProgress {
             self.committed = report.committed;
             self.checkpoints.retain(|checkpoint| checkpoint.committed <= report.committed);
         } else {
-            self.committed = self.committed.max(report.committed); // less than was once committed: a failed replica
+            self.committed = self.committed.max(report.committed); // a failed replica may report less
         }
         let closed = if report.sealed { Timestamp::MAX } else { report.closed };
         self.add(Checkpoint { committed: self.committed, closed });
@@ -158,7 +158,7 @@ impl MirrorProgress {
             return;
         }
         if self.checkpoints.back().is_some_and(|back| back.committed == checkpoint.committed) {
-            self.checkpoints.pop_back(); // the same bytes, closed further
+            self.checkpoints.pop_back(); // the same length with a later closed timestamp
         }
         if self.checkpoints.len() == CHECKPOINTS_MAX {
             let mut is_kept = false;

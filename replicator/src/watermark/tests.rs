@@ -124,7 +124,7 @@ fn empty_volumes_and_those_without_a_primary_limit_the_watermark() {
     for _ in 0..3 {
         watermark.report(&report(1_000_000, &[open(1, 0, 10)]));
     }
-    assert_eq!(watermark.held_by(), WatermarkHold::Volume(volume(1)), "nobody closes it further");
+    assert_eq!(watermark.held_by(), WatermarkHold::Volume(volume(1)), "its closed timestamp has not advanced");
 }
 
 #[test]
@@ -172,11 +172,11 @@ fn after_a_mirror_moves_here_the_watermark_restarts_at_its_committed_value() {
     watermark.restart(at(40));
     watermark.report(&moved);
     assert_eq!((watermark.value(), watermark.held_by()), (at(40), WatermarkHold::Volume(volume(1))));
-    assert!(!watermark.begins_mirrors(&moved), "it counts now");
+    assert!(!watermark.begins_mirrors(&moved), "the mirror is already counted");
     watermark.have(volume(1), GENERATION, 100);
     assert_eq!(watermark.value(), at(50));
     watermark.restart(at(60));
-    assert_eq!(watermark.value(), at(50), "never ahead by it");
+    assert_eq!(watermark.value(), at(50), "a restart must not advance the watermark");
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn a_mirror_far_behind_needs_few_checkpoints_to_catch_up() {
     assert!((2..=CHECKPOINTS_MAX).contains(&moves), "{moves} moves");
 }
 
-/// A step of a source with three volumes and of their mirrors here.
+/// A step of a source with up to six volumes and of their mirrors here.
 #[derive(Debug, Clone)]
 enum Act {
     Append { volume: usize, bytes: u64 },

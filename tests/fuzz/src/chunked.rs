@@ -7,11 +7,11 @@ use http::Request;
 use meridian_sigv4::{ALGORITHM, ChunkVerifier, Claim, PayloadHash, Scope, SecretKey, Verifier, sign_policy};
 use meridian_upload_bodies::{ChunkFrames, ChunkedError, Trailers};
 
-/// No seed is signed with this secret, and no input can be.
+/// Used only here, so that no input can contain a valid signature.
 const SECRET: &str = "of the fuzz target alone";
 const DAY: &str = "20150830";
 const DATE: &str = "20150830T123600Z";
-/// The signature of the request's head, which that of the first chunk covers.
+/// The signature of the request's head. The signature of the first chunk is chained to it.
 const HEAD_SIGNATURE: &str = "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9";
 
 /// Checks that splitting a body does not change the result, and that a signed body is accepted. A body that was not
@@ -20,7 +20,7 @@ pub fn check(input: &[u8]) {
     let step = 1 + input.len() % 7;
     let decoded = decode(None, input, input.len());
     assert_eq!(decoded, decode(None, input, step), "in pieces of {step}");
-    assert!(decode(Some(verifier()), input, step).is_err(), "a body without valid signatures passes");
+    assert!(decode(Some(verifier()), input, step).is_err(), "a body without valid signatures was accepted");
 
     let Ok((data, trailers)) = decoded else { return };
     let signed = encode(&data, &trailers, 1 + data.len() / 3);
@@ -30,7 +30,7 @@ pub fn check(input: &[u8]) {
     let place = input.iter().map(|byte| usize::from(*byte)).sum::<usize>() % changed.len();
     changed[place] ^= 1;
     let passed = decode(Some(verifier()), &changed, step);
-    assert!(passed.is_err() || passed == Ok(expected), "other data passes with byte {place} changed");
+    assert!(passed.is_err() || passed == Ok(expected), "modified data was accepted after byte {place} was changed");
 }
 
 type Decoded = Result<(Vec<u8>, Trailers), ChunkedError>;
@@ -61,7 +61,7 @@ fn verifier() -> ChunkVerifier {
 /// The body as a client signs it, in chunks of `size`.
 fn encode(data: &[u8], trailers: &Trailers, size: usize) -> Vec<u8> {
     let mut previous = HEAD_SIGNATURE.to_owned();
-    // S3 signs a form's policy as it signs any text.
+    // `sign_policy` can sign any text, because S3 signs form policies and chunks in the same way.
     let mut sign = |algorithm: &str, hashes: &str| {
         let text = format!("{algorithm}\n{DATE}\n{DAY}/dc-a/s3/aws4_request\n{previous}\n{hashes}");
         previous = sign_policy(&SecretKey::new(SECRET), DAY, &scope(), &text);

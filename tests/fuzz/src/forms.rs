@@ -11,8 +11,8 @@ use meridian_upload_bodies::{Form, PostPolicy, StreamError};
 const BUCKET: &str = "photos";
 const NOW_UNIX_MS: u64 = 1_440_938_160_000; // 20150830T123600Z
 
-/// Splitting a form changes nothing, and its policy allows no field that it doesn't cover and nothing once it has
-/// expired.
+/// Checks that splitting a form into pieces does not change the result, that a policy rejects fields that it does not
+/// cover, and that an expired policy rejects every form.
 pub fn check(input: &[u8]) {
     let step = 1 + input.len() % 7;
     let form = read(input, input.len());
@@ -25,7 +25,7 @@ pub fn check(input: &[u8]) {
     if policy.check(&fields, BUCKET, NOW_UNIX_MS).is_ok() {
         assert!(policy.check(&fields, BUCKET, u64::MAX).is_err(), "an expired policy allows a form");
         fields.push(("x".repeat(input.len()), String::new())); // too long to be in the policy
-        assert!(policy.check(&fields, BUCKET, NOW_UNIX_MS).is_err(), "a field passes that no condition covers");
+        assert!(policy.check(&fields, BUCKET, NOW_UNIX_MS).is_err(), "a field without a condition was accepted");
     }
 }
 

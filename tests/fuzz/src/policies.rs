@@ -1,5 +1,5 @@
-//! Policies of buckets, users and roles. The input has an action in its first line, a resource in the second, and in
-//! the third a value that all condition keys get. The rest is a policy document.
+//! Policies of buckets, users and roles. The first three lines of the input are an action, a resource, and the value of
+//! all condition keys. The rest is a policy document.
 
 use std::sync::Arc;
 
@@ -27,12 +27,12 @@ pub fn check(input: &[u8]) {
     if let Ok(policy) = Policy::parse(document, DocumentKind::Bucket(BUCKET)) {
         let unconditional = Question { context: &Context::new(), ..question };
         let is_open = decide(Caller::Anonymous, unconditional, target(&policy));
-        assert!(!is_open || policy.is_public(), "a policy that is not public lets everybody in");
+        assert!(!is_open || policy.is_public(), "a policy allows anonymous access but does not count as public");
         decide(Caller::User(&stranger), question, target(&policy));
         let everybody = json!({ "Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*" });
         let denied = with_statement(document, everybody, DocumentKind::Bucket(BUCKET));
         for caller in [Caller::Anonymous, Caller::User(&stranger)] {
-            assert!(!decide(caller, question, target(&denied)), "{caller:?} passes a deny");
+            assert!(!decide(caller, question, target(&denied)), "{caller:?} is allowed despite a deny");
         }
     }
     if let Ok(policy) = Policy::parse(document, DocumentKind::Identity) {
@@ -42,7 +42,7 @@ pub fn check(input: &[u8]) {
         decide(Caller::User(&user(policy)), question, target(&open));
         let nothing = json!({ "Effect": "Deny", "Action": "*", "Resource": "*" });
         let denied = user(with_statement(document, nothing, DocumentKind::Identity));
-        assert!(!decide(Caller::User(&denied), question, target(&open)), "a user passes the deny of its own policy");
+        assert!(!decide(Caller::User(&denied), question, target(&open)), "a user is allowed despite its own deny");
     }
     if let Ok(policy) = Policy::parse(document, DocumentKind::Trust) {
         decide_assume(&stranger, resource, OWNER, &policy, &context);
@@ -75,5 +75,5 @@ fn with_statement(document: &str, statement: Value, kind: DocumentKind<'_>) -> P
         one => vec![one, statement],
     };
     document["Statement"] = statements.into();
-    Policy::parse(&document.to_string(), kind).expect("another statement changes nothing about the others")
+    Policy::parse(&document.to_string(), kind).expect("the policy stays valid with one more statement")
 }

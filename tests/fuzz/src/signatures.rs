@@ -17,7 +17,7 @@ pub fn check(input: &[u8]) {
     let Some((mut parts, body)) = request(input) else { return };
     let body = PayloadHash::of(body);
     for service in ["s3", "meridian"] {
-        assert!(!passes(&parts, service, &body), "a request that nobody signed passes");
+        assert!(!passes(&parts, service, &body), "an unsigned request was accepted");
     }
     for service in ["s3", "meridian"] {
         let credentials = Credentials { access_key: "AK".to_owned(), secret_key: SecretKey::new(SECRET) };
@@ -34,7 +34,7 @@ fn check_changes(signed: &Parts, service: &str, body: &PayloadHash) {
         let mut changed = signed.clone();
         change(&mut changed);
         let is_same = changed.headers == signed.headers && changed.method == signed.method;
-        assert!(is_same || !passes(&changed, service, body), "it passes with {what}");
+        assert!(is_same || !passes(&changed, service, body), "the request was accepted with {what}");
     };
     let (host, other) = (HOST, HeaderValue::from_static("other"));
     for name in signed.headers.keys().filter(|name| **name == host || name.as_str().starts_with("x-amz-")) {
@@ -58,7 +58,7 @@ fn check_changes(signed: &Parts, service: &str, body: &PayloadHash) {
     let authorization = signed.headers[AUTHORIZATION].to_str().expect("our own text");
     let capital = HeaderValue::try_from(authorization.replace("SignedHeaders=host", "SignedHeaders=Host"));
     let capital = capital.expect("our own text");
-    refused("a capital among the signed names", &|parts| {
+    refused("a capital letter in SignedHeaders", &|parts| {
         parts.headers.insert(AUTHORIZATION, capital.clone());
     });
 }

@@ -29,7 +29,8 @@ fn has_majority(replicas: &[NodeId], nodes: &[GroupNode]) -> bool {
     replicas.iter().filter(|node| runs(node)).count() * 2 > replicas.len()
 }
 
-/// Follows the plans to the last one, and checks each step. Returns it with the number of replicas that were copied.
+/// Plans repeatedly until nothing changes, and checks each step. Returns the final plan and the number of replicas that
+/// were copied.
 fn settle(mut plan: GroupPlan, nodes: &[GroupNode]) -> (GroupPlan, usize) {
     let runs = |node: &NodeId| nodes.iter().any(|known| known.node == *node && known.standing != GroupStanding::Lost);
     let staying = members(nodes).len();
@@ -102,7 +103,7 @@ fn the_first_plan_of_a_datacenter_is_left_as_it_is() {
                 let plan = GroupPlan::first(&members(&nodes), partitions);
                 let (settled, copied) = settle(plan.clone(), &nodes);
                 check_settled(&settled, &nodes);
-                // Three racks or more of different sizes may have room for a better one.
+                // The first plan may be improved if there are more than two racks, or racks of different sizes.
                 assert!(racks > 2 || count % racks != 0 || copied == 0, "{count} nodes, {racks} racks: {plan:?}");
             }
         }
@@ -127,7 +128,7 @@ fn the_place_of_a_lost_node_waits_for_a_node_that_joins() {
     let mut after = named(&[(1, 1, Stays), (2, 2, Stays), (3, 3, Lost), (4, 3, GroupStanding::Joining)]);
     let (waiting, copied) = settle(plan.clone(), &after);
     assert_eq!((groups(&waiting), copied), (groups(&plan), 0));
-    assert_eq!(waiting.learners, [NodeId(4)], "it needs both groups to register");
+    assert_eq!(waiting.learners, [NodeId(4)], "a joining node must be a learner, so that it can register");
     after[3].standing = Stays;
     assert_eq!(settle(waiting, &after).1, 17);
     after.pop();
@@ -153,7 +154,7 @@ fn from_one_node_to_five_and_back() {
         plan = settle(plan, &nodes).0;
         check_settled(&plan, &nodes);
         assert!(!plan.has_vote(NodeId(left)));
-        assert!(plan.learners.contains(&NodeId(left)), "it reads the registry until it has left");
+        assert!(plan.learners.contains(&NodeId(left)), "a leaving node must stay a learner");
         nodes.retain(|node| node.node != NodeId(left));
         plan = settle(plan, &nodes).0;
         assert!(!plan.learners.contains(&NodeId(left)));

@@ -1,4 +1,4 @@
-//! Every shape of a datacenter that fits its ports, and some larger ones.
+//! Group placement for datacenters of up to twelve nodes, in any number of racks.
 
 use std::collections::BTreeSet;
 

@@ -119,7 +119,8 @@ proptest! {
     ) {
         let (tree, policy) = (tree(&racks), policy(&code));
         let nodes: Vec<_> = racks.iter().flatten().zip(1..).collect();
-        let usable: Vec<_> = nodes.iter().filter(|((live, free), _)| *live && *free >= ROOM).map(|(_, id)| NodeId(*id)).collect();
+        let usable: Vec<_> =
+            nodes.iter().filter(|((live, free), _)| *live && *free >= ROOM).map(|(_, id)| NodeId(*id)).collect();
         let wanted = wanted.map(NodeId);
         let valid = |set: &LocalSet| policy.validate_local(&tree, datacenter(1), set).is_ok();
         let fits = |set: &LocalSet| wanted.is_none_or(|wanted| wanted == set.primary) && valid(set);
@@ -136,7 +137,12 @@ proptest! {
     }
 
     #[test]
-    fn mirrors_are_selected_exactly_when_enough_members_are_there(count in 1u8..6, owner in 1u8..6, x in 0u8..6, counter: u32) {
+    fn mirrors_are_selected_exactly_when_enough_members_are_there(
+        count in 1u8..6,
+        owner in 1u8..6,
+        x in 0u8..6,
+        counter: u32,
+    ) {
         let members: BTreeSet<_> = (1..=count).map(datacenter).collect();
         let policy = policy(&format!("{x}00"));
         let others = members.iter().filter(|member| member.get() != owner).count();

@@ -113,9 +113,9 @@ fn a_node_that_leaves_keeps_nothing() {
     let seal = RepairStep::Seal { volume: volume(2, 1) };
     assert_eq!(plan_repair(&state, BUDGET), [seal, moved(1, 2), moved(2, 3), copy]);
     state.nodes.get_mut(&NodeId(1)).unwrap().leaving = false;
-    assert_eq!(plan_repair(&state, BUDGET), [seal, moved(1, 2), moved(2, 3), copy], "nor does a drained one");
+    assert_eq!(plan_repair(&state, BUDGET), [seal, moved(1, 2), moved(2, 3), copy], "a drain must empty it too");
     state.volumes[1] = RepairVolume { stage: RepairStage::Open, ..sealed(2, "002", &[1, 2, 3]) };
-    assert_eq!(plan_repair(&state, BUDGET), [moved(1, 2), moved(2, 3), copy], "unless writes would have no volume");
+    assert_eq!(plan_repair(&state, BUDGET), [moved(1, 2), moved(2, 3), copy], "a drain must not stop the writes");
 }
 
 #[test]
@@ -278,7 +278,7 @@ proptest! {
                 break;
             }
             steps.into_iter().for_each(|step| datacenter.take(step));
-            prop_assert!(datacenter.steps <= steps_max, "it does not end: {:#?}", datacenter.state);
+            prop_assert!(datacenter.steps <= steps_max, "repair does not terminate: {:#?}", datacenter.state);
         }
         let held: Vec<u64> = Planner::new(&datacenter.state).held_bytes().into_values().collect();
         let mean = held.iter().sum::<u64>() / held.len() as u64;
@@ -298,7 +298,7 @@ proptest! {
             }
             steps.into_iter().for_each(|step| datacenter.take(step));
             datacenter.settle();
-            prop_assert!(datacenter.steps <= steps_max, "it does not end: {:#?}", datacenter.state);
+            prop_assert!(datacenter.steps <= steps_max, "repair does not terminate: {:#?}", datacenter.state);
         }
         let tree = datacenter.tree();
         let planner = Planner::new(&datacenter.state);

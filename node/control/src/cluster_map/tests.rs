@@ -114,7 +114,7 @@ fn a_node_joins_when_it_registers_and_its_id_and_name_are_never_used_again() {
 fn a_node_is_removed_only_when_nothing_needs_it() {
     let mut group = Group::new();
     group.volume();
-    assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "it stays");
+    assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "it is not leaving");
     assert_eq!(group.set(1, NodeState::Leaving), Response::RepairCommitted);
     assert!(group.registry().nodes[0].draining);
     assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "it votes");
@@ -152,7 +152,7 @@ fn maps_of_other_datacenters_only_get_newer() {
     }
     let own = group.map();
     group.apply(Command::LearnMap(DatacenterMap { version: 99, ..first(1) }));
-    assert_eq!(group.map(), own, "no other datacenter changes the own map");
+    assert_eq!(group.map(), own, "a received map must not replace this datacenter's own");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn configured_nodes_are_expected_before_they_register() {
     group.register(2);
     let configured = GroupMembers::from(BTreeSet::from([NodeId(1)])).with_learners([NodeId(2), NodeId(3)]);
     let expected = |group: &Group| group.registry().expected_nodes(datacenter(3), &configured).len();
-    assert_eq!(expected(&group), 3, "the third node may be older than a new feature");
+    assert_eq!(expected(&group), 3, "the unregistered third node may run an older release");
     group.apply(Command::LearnMap(first(2)));
     assert_eq!(expected(&group), 2, "the map names all nodes");
 }

@@ -88,7 +88,7 @@ fn a_boot_counter_that_did_not_rise_is_refused() {
     let mut group = Group::new();
     assert_eq!(group.refused(register(1, 7, 2)), Refusal::BootCounterWentBack { registered: 7 });
     assert_eq!(group.refused(register(1, 6, 1)), Refusal::BootCounterWentBack { registered: 7 });
-    assert_eq!(group.apply(register(1, 7, 1)), Response::NodeRegistered { boot_counter: 1 }, "a retry of the same");
+    assert_eq!(group.apply(register(1, 7, 1)), Response::NodeRegistered { boot_counter: 1 }, "an identical retry");
     assert_eq!(group.apply(register(1, 8, 3)), Response::NodeRegistered { boot_counter: 2 });
     assert_eq!(group.apply(register(2, 1, 4)), Response::NodeRegistered { boot_counter: 3 }, "another node");
 }
@@ -108,7 +108,7 @@ fn a_peer_that_went_back_is_refused_until_it_has_a_new_incarnation() {
     assert_eq!(
         group.refused(start(5, 0, 2)),
         Refusal::PeerWentBack { registered: 5 },
-        "another start under its number"
+        "another start with the same boot counter"
     );
     assert!(matches!(group.apply(peer(4, 1)), Response::PeerRegistered(_)));
     assert_eq!(group.refused(peer(9, 0)), Refusal::PeerWentBack { registered: 4 });
@@ -158,7 +158,7 @@ fn copies_must_be_as_many_as_the_code_says_and_all_different() {
 fn no_volume_is_created_at_or_below_a_closed_timestamp() {
     let mut group = Group::new();
     assert_eq!(group.apply(Command::CloseRegistry { at: at(100) }), Response::Closed(at(100)));
-    assert_eq!(group.apply(Command::CloseRegistry { at: at(90) }), Response::Closed(at(100)), "never back");
+    assert_eq!(group.apply(Command::CloseRegistry { at: at(90) }), Response::Closed(at(100)), "never decreases");
     assert_eq!(group.refused(create("000", &[], &[], 100)), Refusal::Restamp { above: at(100) });
     group.volume(create("000", &[], &[], 101));
     group.apply(Command::Report { node: NodeId(1), partitions: 1, reports: vec![], close: Some(at(200)) });
@@ -204,7 +204,7 @@ fn a_volume_that_was_never_opened_is_given_up_at_its_header() {
     let opened = group.volume(create("000", &[], &[], 6)).id;
     group.apply(Command::OpenVolume { volume: opened });
     let refused = group.refused(Command::AbandonVolume { volume: opened });
-    assert_eq!(refused, Refusal::WrongState(VolumeState::Open), "it may hold what was acknowledged");
+    assert_eq!(refused, Refusal::WrongState(VolumeState::Open), "it may hold acknowledged bytes");
 }
 
 /// The report of a node that leads the only partition and the catalog.
@@ -292,17 +292,17 @@ fn a_moved_mirror_counts_from_the_first_report_that_knows_of_it() {
     report(&mut group, 4, 60, 0);
     assert_eq!(report(&mut group, 2, 20, 0), 20);
 
-    // Node 2 is gone; node 4 has reported 60 without its mirrors, and one such report is still on its way.
+    // Node 2 is gone. Node 4 reported 60 before it got node 2's mirrors, and another such report is in flight.
     let moved = |volumes| Command::MoveMirrors { volumes, from: NodeId(2), to: NodeId(4) };
     assert_eq!(group.apply(moved(vec![mirror(1)])), Response::MirrorsAssigned);
     assert_eq!(report(&mut group, 4, 70, 0), 20, "computed before the move");
-    assert_eq!(report(&mut group, 4, 80, 1), 20, "node 2 still has one");
+    assert_eq!(report(&mut group, 4, 80, 1), 20, "node 2 still has a mirror");
     assert_eq!(group.apply(moved(vec![mirror(1), mirror(2), mirror(3)])), Response::MirrorsAssigned);
     let registry = group.registry();
     assert_eq!([1, 2, 3].map(|counter| registry.mirrors[&mirror(counter)]), [NodeId(4); 3]);
     let moves: Vec<_> = registry.progress.iter().map(|(of, progress)| (*of, progress.moves)).collect();
-    assert_eq!(moves, [((datacenter(1), NodeId(4)), 2)], "node 2 counts no more");
-    assert_eq!(report(&mut group, 4, 90, 1), 20, "it knows of one move of two");
+    assert_eq!(moves, [((datacenter(1), NodeId(4)), 2)], "node 2 no longer bounds W_data");
+    assert_eq!(report(&mut group, 4, 90, 1), 20, "the report reflects only the first of two moves");
     assert_eq!(report(&mut group, 4, 30, 2), 30);
     assert_eq!(report(&mut group, 1, 95, 0), 30);
 

@@ -1,4 +1,4 @@
-//! Followers of the rows: the tests of the state machine use one after each command.
+//! `Follower` checks the incremental update of the registry. The tests of the state machine apply each command with it.
 
 use meridian_index::Machine;
 use meridian_index::MachineError;
@@ -8,7 +8,7 @@ use super::*;
 use crate::changes::NotingMachine;
 use crate::{Command, ControlMachine, Response};
 
-/// Applies commands, and compares what a node reads change by change with all rows.
+/// Applies commands, and compares the incrementally updated registry with a full read of all rows.
 pub(crate) struct Follower {
     machine: NotingMachine,
     changes: Arc<Changes>,
@@ -29,7 +29,7 @@ impl Follower {
         assert!(writes.is_empty() || !matches!(response, Response::Refused(_)), "a refused command writes nothing");
         kv.apply(writes);
         refresh(&mut self.registry, &self.changes, kv).unwrap();
-        assert_eq!(*self.registry, Registry::load(kv).unwrap(), "{command:?} changes rows that are not noted");
+        assert_eq!(*self.registry, Registry::load(kv).unwrap(), "{command:?} changes untracked rows");
         Ok(response)
     }
 }

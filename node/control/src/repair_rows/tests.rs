@@ -101,7 +101,7 @@ fn a_copy_takes_its_place_once_and_the_file_before_it_goes_when_it_is_dropped() 
     assert_eq!(group.file(1), Some((true, false)));
 
     let stale = group.apply(Command::BeginCopy(copy(&volume, 2, 1)));
-    assert_eq!(stale, Response::Refused(Refusal::StalePlan), "planned on what was before");
+    assert_eq!(stale, Response::Refused(Refusal::StalePlan), "planned on the previous replicas");
     group.apply(Command::DropFiles { node: NodeId(2), volumes: vec![id] });
     assert_eq!(group.file(2), None, "a holder keeps its file");
     group.apply(Command::FilesDropped { node: NodeId(1), volumes: vec![id] });
@@ -124,7 +124,7 @@ fn a_cancelled_copy_leaves_a_file_to_delete_and_the_replicas_as_they_were() {
     }
     assert_eq!((group.file(3), group.registry().copies.len()), (Some((false, true)), 0));
     group.apply(Command::FinishCopy { volume: volume.id, to: NodeId(3) });
-    assert_eq!(group.registry().volume(volume.id), Some(&volume), "it was complete too late");
+    assert_eq!(group.registry().volume(volume.id), Some(&volume), "the copy finished after it was cancelled");
 }
 
 #[test]
@@ -178,9 +178,9 @@ fn a_whole_mirror_that_moves_holds_nothing_back_and_the_old_file_is_kept_until_t
         to: NodeId(to),
     };
     group.apply(moved(&[1], 1, 2));
-    assert_eq!(group.report(2, 60, 1), 60, "node 1 has only what is whole, and no longer counts");
+    assert_eq!(group.report(2, 60, 1), 60, "node 1 has only complete mirrors and does not bound W_data");
     group.apply(moved(&[2], 1, 3));
-    assert_eq!(group.report(2, 70, 1), 70, "nor does the node that fetches it again");
+    assert_eq!(group.report(2, 70, 1), 70, "fetching a sealed mirror again does not bound W_data");
     let registry = group.registry();
     assert_eq!((registry.mirrors[&mirror(2)], registry.sealed_mirrors[&mirror(2)]), (NodeId(3), false));
     let files: Vec<_> = registry.replaced_files.iter().map(|file| (file.volume, file.whole)).collect();

@@ -153,7 +153,7 @@ impl Stack {
                 changed.changed().await.unwrap();
             }
         });
-        waited.await.unwrap_or_else(|_| panic!("what was waited for did not come: {:?}", self.control.volumes()));
+        waited.await.unwrap_or_else(|_| panic!("timed out waiting for a condition: {:?}", self.control.volumes()));
     }
 
     pub async fn until_state(&self, volume: VolumeId, state: VolumeState) {

@@ -73,7 +73,7 @@ struct Plan {
 
 #[derive(Debug, Default)]
 struct Stall {
-    /// Syncs of files whose path ends with this wait.
+    /// A sync blocks if the path of its file ends with this suffix.
     suffix: Option<String>,
     waiting: usize,
 }
@@ -119,7 +119,8 @@ impl FaultDisk {
         Arc::new(Self { inner, plan: Arc::default() })
     }
 
-    /// Plans `fault` for the operation after `passes` others of its kind on files whose path ends in `suffix`.
+    /// Plans `fault` for files whose path ends in `suffix`. The first `passes` matching operations succeed, and the
+    /// next one fails.
     pub fn plan(&self, fault: Fault, suffix: &str, passes: u32) {
         self.plan.planned.lock().push(Planned { fault, suffix: suffix.to_owned(), passes });
     }

@@ -140,8 +140,8 @@ pub const HOLE_ALIGNMENT: u64 = 4096;
 
 /// Replaces the file at `path` by `content`, atomically and durably.
 ///
-/// The new content is synced under another name before the rename, and the rename before this returns, so that a crash
-/// leaves either the complete old file or the complete new one.
+/// The new content is synced under another name before the rename, and the rename is synced before this returns, so
+/// that a crash leaves either the complete old file or the complete new one.
 pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), DiskError> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".new");

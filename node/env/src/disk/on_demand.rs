@@ -260,7 +260,7 @@ mod tests {
         for file in &files[..40] {
             file.write_at(&[IoSlice::new(b"later")], 8).unwrap();
         }
-        assert!(descriptors(directory.path()) >= 40, "their syncs must report what became of the writes");
+        assert!(descriptors(directory.path()) >= 40, "files with unsynced writes must stay open");
         files.iter().for_each(|file| file.sync_data().unwrap());
         assert!(descriptors(directory.path()) <= 40);
         disk.create(&path(200)).unwrap();

@@ -207,7 +207,7 @@ impl DiskFile for RealFile {
     }
 
     fn occupied(&self) -> Result<u64, DiskError> {
-        const STAT_BLOCK_SIZE: u64 = 512; // whatever the file system's own blocks are
+        const STAT_BLOCK_SIZE: u64 = 512; // independent of the file system's block size
         Ok(self.file.metadata().map_err(|error| self.error("measure", error))?.blocks() * STAT_BLOCK_SIZE)
     }
 
@@ -231,7 +231,7 @@ mod tests {
         let file = disk.create(&path).unwrap();
         let bytes: Vec<u8> = (0..5000).map(|n| n as u8).collect();
         let mut pieces = vec![IoSlice::new(&[]); 7];
-        pieces.extend(bytes.chunks(3).map(IoSlice::new)); // more than one vectored write takes
+        pieces.extend(bytes.chunks(3).map(IoSlice::new)); // more pieces than fit into one vectored write
         file.write_at(&pieces, 10).unwrap();
         file.sync_data().unwrap();
         disk.sync_directory(directory.path()).unwrap();

@@ -66,8 +66,8 @@ impl SimulatedDisk {
         Arc::new(Self { device: Arc::new(Mutex::new(Device { powered: true, ..Device::default() })) })
     }
 
-    /// Cuts the power during the write or sync after `operations` others. That one returns an error, and the data of a
-    /// sync is then as uncertain as any unsynced write.
+    /// Lets `operations` writes or syncs succeed, and cuts the power during the next one. That one returns an error,
+    /// and the data of a sync is then as uncertain as any unsynced write.
     pub fn cut_power_after(&self, operations: u64) {
         self.device.lock().operations_left = Some(operations);
     }

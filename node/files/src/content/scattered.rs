@@ -19,10 +19,10 @@ use super::Part;
 use crate::extents::Extents;
 use crate::write_buffer::Reservation;
 
-/// With fewer parts, the parts are stored as they are, because too little memory would remain besides the parts being
-/// assembled.
+/// Minimum number of buffered parts for a switch to pages. With fewer, too little memory would remain for pages besides
+/// the parts being assembled.
 const PARTS_MIN: usize = 4;
-/// The share of the reservations that is kept for parts being assembled.
+/// One in this many reservations is kept for parts being assembled.
 const SENDING_SHARE: usize = 8;
 const PAGES_IN_PART: u64 = 512;
 

@@ -92,7 +92,7 @@ async fn a_part_that_is_sent_while_the_file_is_emptied_releases_its_memory() {
     assert_eq!((buffer.used_bytes(), store.uploads()), (0, 0));
 }
 
-/// The pages of eight parts are enough for many writes. With whole parts, the file would be stored after every eighth.
+/// A budget of eight parts holds many small writes as pages. With whole parts, every eighth write would force a commit.
 #[tokio::test]
 async fn writes_in_many_places_are_stored_together() {
     const PARTS: u64 = 64;

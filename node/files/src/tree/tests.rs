@@ -1,4 +1,4 @@
-//! Directories over a store in memory.
+//! Tests of the directory tree against an in-memory store.
 
 use super::*;
 use crate::testing::{OWNER, Store};

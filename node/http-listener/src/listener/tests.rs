@@ -1,5 +1,5 @@
-//! The listener with handshakes that never end, that are too many, and that fail; what plain HTTP and TLS report about
-//! a peer.
+//! Tests of the listener: stalled, excess and failed handshakes, and the peer information that handlers get over plain
+//! HTTP and TLS.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::tls::IdentityFiles;
 
-/// The limit for events that are immediate, long enough for a busy machine.
+/// The timeout for events that should happen at once. It is long enough for a busy machine.
 const SOON: Duration = Duration::from_secs(20);
 
 struct Server {
@@ -78,7 +78,7 @@ impl Server {
 
     async fn stop(self) {
         self.stop.send(()).unwrap();
-        tokio::time::timeout(SOON, self.task).await.expect("it ends").unwrap();
+        tokio::time::timeout(SOON, self.task).await.expect("the listener did not stop").unwrap();
     }
 }
 
@@ -88,7 +88,7 @@ async fn until(counter: &AtomicU64, wanted: u64) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(SOON, reached).await.expect("the counter gets there");
+    tokio::time::timeout(SOON, reached).await.expect("the counter did not reach the wanted value");
 }
 
 async fn is_closed(stream: &mut TcpStream) -> bool {
@@ -112,7 +112,7 @@ async fn handlers_get_the_transport_of_a_request() {
     }
     let stream = server.connect_tls(&rustls::version::TLS13, &[b"http/1.1", b"h2"]).await;
     let session = stream.get_ref().1;
-    assert_eq!(session.alpn_protocol(), Some(&b"h2"[..]), "the better one of both");
+    assert_eq!(session.alpn_protocol(), Some(&b"h2"[..]), "HTTP/2 must be preferred");
     assert_eq!(session.protocol_version(), Some(ProtocolVersion::TLSv1_3));
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
@@ -144,7 +144,7 @@ async fn slow_tls_handshakes_time_out() {
     plain.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     let mut response = Vec::new();
     let _ = plain.read_to_end(&mut response).await;
-    assert!(!response.starts_with(b"HTTP"), "plain HTTP gets no response: {response:?}");
+    assert!(!response.starts_with(b"HTTP"), "plain HTTP got a response on a TLS port: {response:?}");
     until(&server.counts.handshakes_failed, 1).await;
     until(&server.counts.connections, 0).await;
     server.stop().await;
@@ -162,7 +162,7 @@ async fn says_hello(server: &Server) -> TcpStream {
     rustls::ClientConnection::new(Arc::new(config), name).unwrap().write_tls(&mut hello).unwrap();
     let mut stream = server.connect().await;
     stream.write_all(&hello).await.unwrap();
-    stream.read_exact(&mut [0; 64]).await.unwrap(); // the server's half has arrived: the place is taken
+    stream.read_exact(&mut [0; 64]).await.unwrap(); // the server replied, so the handshake holds a slot
     stream
 }
 
@@ -180,14 +180,14 @@ async fn silent_connections_block_neither_handshakes_nor_shutdown() {
     until(&server.counts.connections, 20).await;
     assert!(exchange(server.connect_tls(&rustls::version::TLS13, &[]).await).await.contains("TLSv1.3"));
     assert_eq!(server.counts.handshakes_refused.load(Ordering::Relaxed), 0);
-    // The same holds when all places are taken by clients that have sent their hello: the oldest one makes room.
+    // A new client also connects when all slots are held by clients that sent their hello: the oldest is closed.
     let (mut oldest, mut second) = (says_hello(&server).await, says_hello(&server).await);
     assert!(exchange(server.connect_tls(&rustls::version::TLS12, &[]).await).await.contains("TLSv1.2"));
     let ended = tokio::time::timeout(SOON, oldest.read_to_end(&mut Vec::new())).await;
-    assert!(ended.is_ok(), "it is closed");
+    assert!(ended.is_ok(), "the oldest handshake was not closed");
     until(&server.counts.handshakes_refused, 1).await;
     let waits = tokio::time::timeout(Duration::from_millis(50), second.read_to_end(&mut Vec::new())).await;
-    assert!(waits.is_err(), "the younger one goes on");
+    assert!(waits.is_err(), "the newer handshake was closed too");
     server.stop().await;
 }
 
@@ -207,7 +207,7 @@ async fn incomplete_headers_and_idle_connections_time_out() {
                 stream.write_all(begun).await.unwrap();
                 tokio::time::timeout(SOON, stream.read_to_end(&mut response)).await
             };
-            assert!(ended.is_ok(), "{tls}: it is closed");
+            assert!(ended.is_ok(), "{tls}: the connection was not closed");
             assert_eq!(response.starts_with(b"HTTP/1.1 200"), begun.ends_with(b"\r\n\r\n"), "{tls}: {response:?}");
         }
         until(&server.counts.connections, 0).await;

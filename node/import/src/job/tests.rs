@@ -10,7 +10,7 @@ use super::*;
 
 /// Keys of one page.
 const PAGE: usize = 3;
-/// Effects until an import must have ended.
+/// An import must end within this many effects.
 const EFFECTS_MAX: usize = 5_000;
 
 fn link() -> ImportLink {
@@ -29,7 +29,7 @@ struct World {
     /// The progress as it was saved.
     saved: ImportProgress,
     now_ms: u64,
-    /// A number for each thing that may fail.
+    /// The state of the random generator that decides which operations fail.
     chances: u64,
     fails_per_mille: u64,
 }
@@ -207,13 +207,13 @@ fn a_source_that_lost_a_part_does_not_empty_the_bucket_in_several_passes() {
     let lost: Vec<String> = world.source.keys().skip(100).cloned().collect();
     lost.iter().for_each(|key| drop(world.source.remove(key)));
     assert!(world.run(|world, _| world.saved.passes == 9));
-    assert_eq!((world.here.len(), world.saved.held_removals), (270, 170), "one tenth, and never more");
+    assert_eq!((world.here.len(), world.saved.held_removals), (270, 170), "at most a tenth may be removed");
     // The rest of the backup is restored.
     lost.iter().for_each(|key| drop(world.source.insert(key.clone(), version(7_000))));
     assert!(world.run(|world, _| world.saved.passes == 11));
     assert!(world.is_equal() && world.saved.held_removals == 0);
     world.source.remove("k00");
-    assert!(world.run(|world, _| world.saved.passes == 12) && world.is_equal(), "removals are usual again");
+    assert!(world.run(|world, _| world.saved.passes == 12) && world.is_equal(), "removals are still held");
 }
 
 #[test]
@@ -241,7 +241,7 @@ proptest! {
         let written = HereVersion { version, modified_ms: 5_000, etag, size: 1, is_imported: false, id: None };
         world.here.insert("k00".to_owned(), written.clone());
         world.link.as_mut().unwrap().cut_over = true;
-        prop_assert!(world.run(|_, _| false), "it does not end: {:?}", world.saved);
+        prop_assert!(world.run(|_, _| false), "the import does not end: {:?}", world.saved);
         prop_assert_eq!(world.here.remove("k00"), Some(written));
         world.source.remove("k00");
         prop_assert!(world.is_equal());

@@ -1,4 +1,4 @@
-//! Keys with any history at the source and here.
+//! Tests of `reconcile` with arbitrary version histories at the source and here.
 
 use meridian_object::imported_place;
 use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};
@@ -115,7 +115,7 @@ fn what_clients_do_here_is_written_back_once() {
     assert!(matches!(&steps[..], [Step::Import { source, .. }] if *source == markers[1]), "{steps:?}");
 }
 
-/// Ids of Meridian can't be kept, so versions are known by their content.
+/// If the source is a Meridian cluster, its version ids can't be kept. Versions are then identified by content.
 #[test]
 fn the_newest_version_of_a_second_stays_when_the_oldest_is_removed() {
     let version = |id: &str, etag| SourceVersion { id: Some(id.to_owned()), ..source("", 5, Some(etag)) };
@@ -150,9 +150,11 @@ fn any_source() -> impl Strategy<Value = Vec<SourceVersion>> {
 
 proptest! {
     #[test]
-    fn after_its_steps_a_key_has_what_its_source_has(all in any_source(), some in any::<[bool; 6]>(), new in 0usize..6) {
+    fn after_its_steps_a_key_has_what_its_source_has(
+        all in any_source(), some in any::<[bool; 6]>(), new in 0usize..6
+    ) {
         let mut here = Vec::new();
-        // The newest versions come later, and any are removed at the source.
+        // Three states of the source: without its newest versions, complete, and with random versions removed.
         let left = all.iter().zip(some).filter(|(_, is_left)| *is_left).map(|(version, _)| version.clone());
         for source in [&all[new.min(all.len())..], &all[..], &left.collect::<Vec<_>>()[..]] {
             let steps = reconcile(source, &here, false);

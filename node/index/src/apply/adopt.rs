@@ -1,12 +1,13 @@
 //! Merges the rows of another datacenter into this one (absence-is-merged): for a datacenter that is new, has lost its
-//! disks, or was away for longer than the logs reach back.
+//! disks, or was away for so long that the log entries it needs were removed.
 //!
 //! Each row is joined with the local row, as if its log entry had arrived. So an empty partition is filled, a partition
 //! that continued in isolation keeps its own writes, and a part may be merged twice. The cursors move only after all
 //! rows are merged, to the log positions that these rows cover. Replication of the logs continues from there.
 //!
-//! Invariants: a part is merged completely or not at all, and only after the previous part; a cursor never moves back;
-//! the log of an origin has no gap, because its entries before the new cursor are removed first.
+//! Invariants: a part (one batch of copied rows) is merged completely or not at all, and only after the previous part;
+//! a cursor never moves back; the log of an origin has no gap, because its entries before the new cursor are removed
+//! first.
 
 use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
@@ -100,8 +101,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             _ => {
                 let row = CopyRow::new(reason, began);
                 if row.is_incomplete() && self.state.next == Sequence::ZERO.next() {
-                    // Entries of the local log may be restored, with stamps below the timestamps closed since the
-                    // start.
+                    // Reset the closed timestamp. Restored entries of the local log may have stamps below a timestamp
+                    // that was closed since this datacenter restarted.
                     self.state.closed = Timestamp::ZERO;
                 }
                 self.view.put(keys::COPY.to_vec(), row.to_record());
@@ -121,7 +122,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         let copied: Result<Vec<Copied>, String> = part.rows.iter().map(|row| self.copied(row)).collect();
         let copied = match copied {
             Ok(copied) if part.through > part.after => copied,
-            Ok(_) => return response(Some(copy), Some("a part that ends before it begins".to_owned())),
+            Ok(_) => return response(Some(copy), Some("the part ends before it begins".to_owned())),
             Err(reason) => return response(Some(copy), Some(reason)),
         };
         // stamps-only-rise: a later local write must be above everything that can be read here.
@@ -180,8 +181,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(true)
     }
 
-    /// Continues the log of a datacenter whose disks were lost after the entries that other datacenters have. Nothing
-    /// was written to the log since the loss, because the partition is incomplete.
+    /// After this datacenter has lost its disks, moves the head of its log to the last entry that other datacenters
+    /// have. Nothing was written to the log since the loss, because the partition is incomplete.
     fn take_head(&mut self, log: &CopiedLog) -> Result<bool, MachineError> {
         let Cursor { position, applied_through } = log.cursor;
         if position.sequence < self.state.next {
@@ -206,7 +207,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     /// Decodes a row, if it is valid for this group. The row comes from another datacenter, so it is not trusted.
     fn copied(&self, row: &CopiedRow) -> Result<Copied, String> {
         let CopiedRow { key: place, value } = row;
-        let misplaced = || format!("a row with the key {}", hex::encode(&place[..place.len().min(40)]));
+        let misplaced = || format!("an invalid row with the key {}", hex::encode(&place[..place.len().min(40)]));
         let letter = *place.first().ok_or_else(misplaced)?;
         if b"Dbdgw".contains(&letter) != self.machine.partition.is_catalog() && !b"fk".contains(&letter) {
             return Err(format!("{} does not belong to partition {}", misplaced(), self.machine.partition));
@@ -227,7 +228,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                         let copied = Copied::Superseded { place: place.clone(), superseding, row: value.clone() };
                         is_there.then_some(copied).ok_or_else(misplaced)
                     }
-                    ReclaimRow::Part { .. } => Err("a part of an upload of another datacenter".to_owned()),
+                    ReclaimRow::Part { .. } => Err("parts of uploads can't be copied".to_owned()),
                 }
             }
             b'k' => {
@@ -286,7 +287,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 Ok(())
             }
             Copied::Superseded { place, superseding, row } => {
-                // Rows that stable-data has passed here are already reclaimed, or are waiting to be reclaimed.
+                // Skip the row if the local stable-data time has passed it: it is already reclaimed here, or is waiting
+                // to be reclaimed.
                 let is_due = superseding.timestamp > queries::stable(self.view)?.data;
                 if is_due && self.view.get(&place)?.is_none() {
                     self.view.put(place.to_vec(), row);

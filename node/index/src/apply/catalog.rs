@@ -90,8 +90,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::BucketUpdated)
     }
 
-    /// Performs the operation that the members agreed on while `attempt` held the write freeze of each member. The
-    /// attempt must still hold the catalog's write freeze, which the same entry lifts.
+    /// Performs an operation that all members agreed on while `attempt` had frozen the bucket in each of them. The
+    /// attempt must still hold its write freeze in the catalog. The same raft entry lifts that freeze.
     pub(super) fn under_write_freeze(
         &mut self,
         stamp: Stamp,

@@ -3,9 +3,9 @@
 //! In the usual case a correction is merged like a log entry. Only two things differ: the bytes of a row with the same
 //! stamp are replaced, because they come from the same write, and a row that can't be decoded is overwritten.
 //!
-//! Invariants: a newer row is kept, even a damaged one if a kept log has its write; a missing row is not restored if
-//! its deletion may have been settled since the comparison; on a replica whose row is right, a correction changes
-//! nothing.
+//! Invariants: a newer row is never replaced by an older one, and a damaged newer row is rebuilt if a log still has its
+//! write; a missing row is not restored if its deletion may have been settled since the comparison; on a replica whose
+//! row is right, a correction changes nothing.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Sound, Timestamp};
 
@@ -72,7 +72,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 let newest = newest_kept(self.view, self.datacenter(), (bucket, key), &right);
                 right = newest.ok().flatten().unwrap_or(right);
                 may_leave_tombstone = right.kind == VersionKind::Tombstone;
-                // A count that is too high costs a look-up; one that is too low hides a tombstone.
+                // Err on the high side. A tombstone count that is too high costs a look-up; one that is too low hides a
+                // tombstone.
                 self.state.tombstones += u64::from(may_leave_tombstone);
                 self.view.delete(place.to_vec());
                 self.view.delete(keys::tombstone(place));
@@ -91,7 +92,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 right.cursors.advance(known.stamp.datacenter, known.origin);
                 self.place_whole(bucket, key, right, Some(*known))?;
             }
-            Stored::Row(_) => return Err(MachineError::Invariant("a row of another kind under an object".to_owned())),
+            Stored::Row(_) => return Err(MachineError::Invariant("an object's key has a catalog row".to_owned())),
         }
         if may_leave_tombstone {
             let left = queries::place_and_version(self.view, place.to_vec())?;

@@ -1,7 +1,7 @@
 //! The catalog's mutation of datacenters.
 //!
-//! The commands decide when a datacenter joins, leaves or is forgotten. This module refuses changes that are invalid in
-//! any order of commands. Invariant: a change that was planned on a row other than the current one changes nothing.
+//! The administrative commands decide when a datacenter joins, leaves or is forgotten. This module refuses changes that
+//! are invalid in any order of commands. Invariant: a change has no effect unless it was planned on the current row.
 
 use meridian_types::{Plant, Stamp};
 

@@ -1,7 +1,7 @@
 //! Fall-backs: a key whose newest bytes were lost with a datacenter returns to its newest complete version
 //! (`forgotten-leaves-last`).
 //!
-//! Invariants: a fall-back that was planned on a version other than the current one changes nothing; the restored
+//! Invariants: a fall-back has no effect unless it was planned on the current version; the restored
 //! version leaves the reclaim queue in the same write set, in every datacenter.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};

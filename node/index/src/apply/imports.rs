@@ -54,7 +54,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !row_meets(&existing, condition) {
             return Ok(Outcome::PreconditionFailed);
         }
-        // A null version that was written here gets an empty original, because its tombstone must be kept too.
+        // Only tombstones with an `Original` are kept for the import. So a null version that was written here gets an
+        // empty one.
         let original = existing.original.clone().unwrap_or_default();
         let attributes = existing.body().map(|body| body.attributes_now());
         let now_unix_ms = stamp.timestamp.unix_ms();
@@ -97,7 +98,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         let outcome = Outcome::Deleted { stamp, existed: !marker, version: Some(version), marker };
         if existing.is_imported() {
-            // The source has decided about its legal holds, but nothing shortens a retention under COMPLIANCE.
+            // Ignore the legal hold, because the source has allowed the deletion. A retention under COMPLIANCE still
+            // applies.
             let attributes = existing.body().map(|body| Attributes { legal_hold: None, ..body.attributes_now() });
             if attributes.is_some_and(|it| check_removal(&it, stamp.timestamp.unix_ms(), true).is_err()) {
                 return Ok(Outcome::Locked);
@@ -114,8 +116,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !marker || version != VersionId::Null {
             return Ok(Outcome::PreconditionFailed);
         }
-        // The stamp is directly above the marker's, as in a fall-back: a write that has not arrived here is newer than
-        // the marker.
+        // As in a fall-back, the tombstone's stamp is directly above the marker's. So a write that is newer than the
+        // marker but has not arrived yet still wins.
         let row = replacement(&existing, None);
         let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
         self.append_log(stamp, mutation.encode());

@@ -17,7 +17,8 @@ use crate::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_M
 use crate::queries;
 use crate::rows::{Row, UploadRow, VersionKind, row};
 
-/// A remembered value of a request or a completed upload. Discriminants are on disk: never reuse one.
+/// A value that is stored to deduplicate retries of requests and of completed uploads. Discriminants are on disk: never
+/// reuse one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Remembered {
     Outcome(Outcome),
@@ -130,7 +131,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         match queries::read(self.view, key)? {
             None => Ok(None),
             Some(Remembered::Outcome(outcome)) => Ok(Some(outcome)),
-            Some(other) => Err(MachineError::Invariant(format!("{other:?} where an outcome is remembered"))),
+            Some(other) => Err(MachineError::Invariant(format!("expected a remembered outcome, found {other:?}"))),
         }
     }
 

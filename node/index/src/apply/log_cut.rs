@@ -1,11 +1,11 @@
 //! Removes log entries that not every member has, and tracks their tombstones separately until all members have them.
 //!
 //! Tombstones are released by a pass over the logs (`stable`). A tombstone gets a marker if its entry is removed early
-//! or if it came with a copied state. The pass then also processes the marked tombstones. So a member that was away for
-//! longer than the logs reach back finds every tombstone that it has not applied when it copies the partition
+//! or if it came with a copied state. The pass then also processes the marked tombstones. So when a member copies the
+//! partition because the entries it needs were removed, the copy contains every tombstone that it has not applied
 //! (trim-the-released).
 //!
-//! Invariants: an entry above the released ones is removed only in the write set that marks its tombstone; a command
+//! Invariants: an entry that is not released yet is removed only in the write set that marks its tombstone; a command
 //! removes a bounded number of entries.
 
 use meridian_replicator::{Cursor, LogEntry, OriginCursor};
@@ -73,7 +73,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(more)
     }
 
-    /// Marks the tombstone with this stamp in an object's row, if it exists, because no log entry refers to it.
+    /// Marks a tombstone that no log entry refers to, so that it is still released later. Does nothing unless the
+    /// object's row has a tombstone with this stamp.
     pub(super) fn save_tombstone(&mut self, stamp: Stamp, object_row: &[u8]) -> Result<(), MachineError> {
         let found = queries::place_and_version(self.view, object_row.to_vec())?;
         let is_there = found.is_some_and(|(_, row)| row.stamp == stamp && row.kind == VersionKind::Tombstone);

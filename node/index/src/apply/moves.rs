@@ -1,8 +1,8 @@
 //! The steps of a rename without moving bytes (`moves`).
 //!
 //! Invariants: the partition that takes the chunks decides the outcome, exactly once. The old name is removed by a
-//! tombstone directly above the version that was moved, so that every other write of that key wins against it, in each
-//! datacenter.
+//! tombstone that is stamped directly above the moved version, so that every other write of that key wins against it,
+//! in each datacenter.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Stamp, Timestamp};
@@ -68,7 +68,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
             return Ok(Outcome::LoanDecided(decided.into()));
         }
-        // At or below the horizon, a missing decision means that the chunks were not taken.
+        // A loan at or below the horizon that has no decision counts as not taken, so it must not be taken now.
         if name.lent.timestamp <= self.horizon {
             return Ok(Outcome::TookTooLong);
         }
@@ -88,7 +88,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::Stored { stamp, version: VersionId::Null, replaced })
     }
 
-    /// Keeps the old names of the object that a rename has written with this stamp, here or in another datacenter.
+    /// Records the old names of the object that a rename has written with this stamp, here or in another datacenter.
     pub(super) fn note_rename(
         &mut self,
         (stamp, incarnation): (Stamp, Incarnation),
@@ -175,7 +175,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::LoanEnded)
     }
 
-    /// Marks that the chunks of a version belong to another key, and removes it from this one.
+    /// Records that the chunks of a version belong to another key, and removes the version from this key.
     pub(super) fn place_moved(
         &mut self,
         moved: Stamp,
@@ -246,7 +246,7 @@ pub(super) fn end_of_loan(version: Stamp) -> Stamp {
     Stamp::new(version.timestamp, DatacenterId::new(FALL_BACK_DATACENTER).expect("it is in range"))
 }
 
-/// Whether a row of a mutation can be the end of a loan of `version`.
+/// Whether `row` is the tombstone that ends a loan of `version`.
 pub(super) fn is_end_of_loan(row: &ObjectVersion, version: Stamp) -> bool {
     row.kind == VersionKind::Tombstone && row.version == VersionId::Null && row.stamp == end_of_loan(version)
 }

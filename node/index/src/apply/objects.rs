@@ -172,8 +172,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                     return Ok(Outcome::Locked);
                 }
             }
-            // A version that another datacenter wrote may not have arrived yet: a tombstone waits for it. That is
-            // impossible for a version stamped in the future, or in a bucket without versions.
+            // Another datacenter may have written the version, and it has not arrived yet. So write a tombstone that
+            // wins against it. No such version can exist if its stamp is in the future, or if the bucket has no
+            // versions.
             None => {
                 let is_possible = match version {
                     VersionId::Null => false,
@@ -231,7 +232,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
         }
         if let Some(Retention { mode: RetentionMode::Compliance, until_unix_ms }) = body.attributes.retention {
-            // The retention that was set with the write also counts as a retention that no merge reverts.
+            // Record the COMPLIANCE date that was set with the write, so that no merge can shorten it.
             let annotations = body.annotations.get_or_insert_default();
             annotations.compliance_until_unix_ms = annotations.compliance_until_unix_ms.max(until_unix_ms);
         }
@@ -274,7 +275,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.store_named(stamp, (bucket, key), new, before, Vec::new())
     }
 
-    /// Like `store`, for an object that had these names before.
+    /// Like `store`, for a renamed object with these old names.
     pub(super) fn store_named(
         &mut self,
         stamp: Stamp,

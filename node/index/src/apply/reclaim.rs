@@ -45,8 +45,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// Whether some of these new references are to needles that may have been deleted (horizon-before-sweep). A run has
-    /// all of its needles on one side of each horizon.
+    /// Whether any of these new chunks is at or below the horizon, so that its needles may have been deleted
+    /// (horizon-before-sweep). One stamp per run is enough, because no run crosses a horizon.
     pub(super) fn is_behind_horizon(&self, chunks: &[ChunkRef]) -> bool {
         let has_horizon = self.horizon > Timestamp::ZERO && !self.plant.has(Planted::HorizonIgnored);
         has_horizon && chunks.iter().any(|chunk| chunk.stamp <= self.horizon)

@@ -32,8 +32,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             Err(error) if error.is_not_next() => return Ok(RemoteOutcome::Ignored(cursor)),
             Err(error) => return Ok(RemoteOutcome::Rejected { cursor, reason: error.to_string() }),
         };
-        // All entries are decoded before the first is applied: an entry is never skipped, and the stream holds at it
-        // (entry-never-skipped).
+        // All entries are decoded before the first is applied: an invalid entry is never skipped, and the stream is
+        // held at that entry (entry-never-skipped).
         let mut mutations = Vec::with_capacity(entries.len());
         for (entry, _, _) in &entries {
             match self.remote_mutation(entry) {
@@ -71,8 +71,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Cursor { position, applied_through: closed })
     }
 
-    /// Appends an entry of the local log that another datacenter has, but the last replica of this datacenter has not
-    /// received (`explicit-restart`). Parts that the entry's upload has left here belong to the object.
+    /// Restores an entry of the local log from another datacenter, because the last surviving replica here never
+    /// received it (`explicit-restart`). If the entry completed an upload, the parts that are still here now belong to
+    /// the object.
     fn take_back(&mut self, entry: &LogEntry, hash: EntryHash, mutation: &Mutation) -> Result<(), MachineError> {
         if let Mutation::Object { bucket, key, kind: VersionKind::Object(body), .. } = mutation {
             self.end_completed_uploads(entry.stamp, *bucket, key, body)?;
@@ -96,7 +97,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             | Mutation::Imported { mode: VersionMode::Versioned, kind: VersionKind::Tombstone, .. } => {
                 Err("a tombstone is no version".to_owned())
             }
-            Mutation::Object { mode: VersionMode::At(_), .. } => Err("only an import chooses a place".to_owned()),
+            Mutation::Object { mode: VersionMode::At(_), .. } => Err("only imports may set a version place".to_owned()),
             Mutation::Imported { mode: VersionMode::At(place), .. } if *place >= entry.stamp => {
                 Err(format!("it imports a version at {place}, which is not older"))
             }
@@ -114,10 +115,10 @@ impl<P: Plant> Apply<'_, '_, P> {
                 Err("its version and its stamp differ".to_owned())
             }
             Mutation::Moved { version, row, .. } if *version >= entry.stamp || !is_end_of_loan(row, *version) => {
-                Err("it moves what is no older version".to_owned())
+                Err("it is not a valid move of an older version".to_owned())
             }
             Mutation::Renamed { old_names, .. } if !are_valid(old_names, entry.stamp) => {
-                Err("it renames what its datacenter did not write before".to_owned())
+                Err("its old names are not earlier writes of the same datacenter".to_owned())
             }
             Mutation::Object { .. }
             | Mutation::Renamed { .. }
@@ -130,14 +131,12 @@ impl<P: Plant> Apply<'_, '_, P> {
                 Err(format!("bucket {} has an id that does not derive from its name", row.name))
             }
             Mutation::User(user) if user.updated != entry.stamp => Err(stamped_otherwise(user.updated)),
-            Mutation::User(user) if !is_valid_user(user) => {
-                Err("a user with a name or access key of no form".to_owned())
-            }
+            Mutation::User(user) if !is_valid_user(user) => Err("a user has an invalid name or access key".to_owned()),
             Mutation::Bucket(row) if row.changes.values().any(|change| change.stamp > row.updated) => {
                 Err(format!("a setting of bucket {} was changed after the bucket", row.name))
             }
             Mutation::Group(group) if group.updated != entry.stamp => Err(stamped_otherwise(group.updated)),
-            Mutation::Group(group) if !is_valid_group(group) => Err("a group with a name of no form".to_owned()),
+            Mutation::Group(group) if !is_valid_group(group) => Err("a group has an invalid name".to_owned()),
             Mutation::Datacenter(row) if row.changed != entry.stamp => Err(stamped_otherwise(row.changed)),
             Mutation::Datacenter(row) if !row.is_valid() => {
                 Err(format!("the row of datacenter {} has too many nodes", row.name))
@@ -146,7 +145,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
     }
 
-    /// Keeps the entry unchanged, for relays.
+    /// Stores the entry unchanged, so that it can be relayed to other datacenters.
     fn keep_entry(&mut self, entry: &LogEntry, hash: EntryHash, encoded: &Bytes) {
         let mut row = Vec::with_capacity(LOG_HASH_LENGTH + encoded.len());
         row.extend_from_slice(&hash.0);
@@ -194,5 +193,5 @@ impl<P: Plant> Apply<'_, '_, P> {
 }
 
 fn stamped_otherwise(stamp: Stamp) -> String {
-    format!("its mutation is stamped {stamp}")
+    format!("its mutation has a different stamp, {stamp}")
 }

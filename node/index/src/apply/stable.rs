@@ -6,8 +6,8 @@
 //! pass: they are sorted in the order in which stable-data passes them, and `queries::reclaimable` reads them up to
 //! stable-data. This module removes no bytes and no log entries: `reclaim` does.
 //!
-//! Invariants: nothing is released above the committed stable times; a row that has changed since its entry is released
-//! by the entry of its change; one command releases a bounded number of rows.
+//! Invariants: nothing is released above the committed stable times; a row that was changed again is released only by
+//! the entry of its latest change; one command releases a bounded number of rows.
 
 use meridian_replicator::{LogEntry, StableTimes};
 use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Plant, Planted, Stamp, Timestamp};
@@ -57,8 +57,8 @@ enum Target {
 impl<P: Plant> Apply<'_, '_, P> {
     /// Adopts the stable times and releases the rows that they have passed. Returns true if more is due.
     ///
-    /// A partition that merges copied rows releases nothing: the view that it reads may be older than a tombstone that
-    /// is stored here, and the deleted key would reappear (absence-is-merged).
+    /// A partition that merges copied rows releases nothing: the source's view may be older than a local tombstone.
+    /// Without that tombstone, the deleted key would reappear (absence-is-merged).
     pub(super) fn stable(&mut self, times: StableTimes) -> Result<bool, MachineError> {
         let copy = queries::copy_row(self.view)?;
         if copy.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
@@ -126,7 +126,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
     }
 
-    /// Releases the version that belongs to an object's row, unless it has another stamp.
+    /// Releases the version in an object's row, if the row still has this stamp.
     pub(super) fn release_version(&mut self, stamp: Stamp, place: Vec<u8>) -> Result<(), MachineError> {
         let found = match queries::place_and_version(self.view, place) {
             Err(IndexError::Row { .. }) => None, // damaged: a comparison with another datacenter replaces it

@@ -52,7 +52,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 }
             }
             (Merge::Existing { concurrent }, Some(existing)) => (existing, incoming, concurrent),
-            (Merge::Existing { .. }, None) => unreachable!("nothing can't win"),
+            (Merge::Existing { .. }, None) => unreachable!("a missing row can't win a merge"),
         };
         // A version with its own id is removed only by that id, so the client had seen it: no write was lost.
         if concurrent && winner.version == VersionId::Null {
@@ -65,7 +65,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             self.record_conflict(bucket, key.as_str(), &row)?;
         }
         // An imported row can lose to an older write (import-yields). The queue is read up to the stable time, which
-        // may have passed that write already.
+        // may have passed that write already. So the loser is queued under the greater of the two stamps.
         let superseding = winner.stamp.max(loser.stamp);
         self.queue_version(superseding, &winner.kind, bucket, key, loser);
         Ok(())
@@ -118,8 +118,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         if *winner == VersionKind::Tombstone && loser.kind == VersionKind::Tombstone {
             return; // it has no bytes, and neither has the newer tombstone, so no fallback is needed
         }
-        // A request was applied twice (retry-under-request-id). Its chunks must wait for the successor of the second
-        // version. The first one stays in the queue without them, because it links to the versions before it.
+        // A request was applied twice (retry-under-request-id), so both versions have the same chunks. The chunks must
+        // stay until the second version is superseded. The first version is queued without them, because a fall-back
+        // finds earlier versions through it.
         if let (VersionKind::Object(winner), VersionKind::Object(body)) = (winner, &mut loser.kind)
             && winner.chunks == body.chunks
         {

@@ -149,7 +149,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::Aborted)
     }
 
-    /// Ends the uploads whose parts `body` was made of: their Complete has been applied, and its entry was lost here.
+    /// Ends the uploads whose parts make up `body`. Their Complete succeeded, but this datacenter lost its log entry
+    /// and is now restoring it.
     pub(super) fn end_completed_uploads(
         &mut self,
         stamp: Stamp,

@@ -1,4 +1,4 @@
-//! Keeps the counts of usage (usage-equals-rows).
+//! Maintains the usage counts of buckets (usage-equals-rows).
 //!
 //! Invariants: every change of an object row or of a part goes through this module; the counts are written once for
 //! each command, in its write set.

@@ -4,9 +4,9 @@
 //!
 //! Invariants: each attempt to delete a bucket or move its home holds its own freeze, and the bucket is frozen until
 //! all are lifted. Of two homes, the one that the catalog set later wins, in whatever order they arrive. One raft entry
-//! lifts an attempt's freeze and sets the new home, so no mutation is applied in between. A write freeze that attempts
-//! hold is marked as open until it is lifted or the bucket is known to be deleted, so that a search for abandoned write
-//! freezes does not have to read all old ones.
+//! lifts an attempt's freeze and sets the new home, so no mutation is applied in between. A write freeze that is held
+//! by any attempt is marked as open until it is lifted or the bucket is known to be deleted, so that a search for
+//! abandoned write freezes does not have to read all old ones.
 
 use meridian_types::{BucketId, Plant, Planted};
 
@@ -120,7 +120,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// Marks all held write freezes as open, once: rows of older versions have no marks. Returns their number.
+    /// A one-time migration that marks all held write freezes as open, because older releases wrote no marks. Returns
+    /// their number.
     fn mark_held(&mut self) -> Result<u64, MachineError> {
         let held = held_write_freezes(self.view, None, usize::MAX)?;
         for bucket in &held {

@@ -279,10 +279,10 @@ fn commands_round_trip_and_corruption_is_rejected() {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(Command::decode(&flipped).is_err(), "bit {bit} flipped unseen");
+            assert!(Command::decode(&flipped).is_err(), "flip of bit {bit} was not detected");
         }
         for length in 0..bytes.len() {
-            assert!(Command::decode(&bytes[..length]).is_err(), "cut at {length} unseen");
+            assert!(Command::decode(&bytes[..length]).is_err(), "truncation at {length} was not detected");
         }
     }
 }
@@ -361,11 +361,12 @@ const GOLDEN_COMMANDS: [&str; 17] = [
     "0b010fac0200a93d6c3f",
     "0b01100200ac0245008e24",
 ];
-const GOLDEN_PUT: &str = "0100b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b701610000e9070100000000000000000000000000000001000000000000000000\
-    0000000000000181068180c0c4e78a8d09a18695bb08e907818080804480808080e0f39f8005000000";
+const GOLDEN_PUT: &str = "0100b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b701610000e907010000000000000000000000000000000100\
+    00000000000000000000000000000181068180c0c4e78a8d09a18695bb08e907818080804480808080e0f39f8005000000";
 const GOLDEN_REMOVED: &str = "0103b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161ac0201";
-const GOLDEN_ANNOTATED: &str = "0104b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161ac02010000e9070100000000000000000000000000000001000000000000\
-    0000000000000000000181068180c0c4e78a8d09a18695bb08e907818080804480808080e0f39f8005000000000701020003";
+const GOLDEN_ANNOTATED: &str = "0104b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161ac02010000e907010000000000000000000000\
+    00000000010000000000000000000000000000000181068180c0c4e78a8d09a18695bb08e907818080804480808080e0f39f\
+    8005000000000701020003";
 const GOLDEN_DELETE: &str = "0100b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b701610002";
 
 #[test]

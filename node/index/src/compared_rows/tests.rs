@@ -1,4 +1,4 @@
-//! Two datacenters show something under one key, and have applied different parts of the logs.
+//! Tests of `judge`: two datacenters compare one key after applying different parts of the logs.
 
 use meridian_types::Sound;
 
@@ -29,7 +29,7 @@ fn winner(stored: Stored) -> Verdict {
 
 fn compare(one: (Stored, &ReplicaPosition), other: (Stored, &ReplicaPosition)) -> Verdict {
     let verdict = judge(Sound, one.clone(), other.clone());
-    assert_eq!(verdict, judge(Sound, other, one), "it depends on who compares");
+    assert_eq!(verdict, judge(Sound, other, one), "the verdict depends on which datacenter compares");
     verdict
 }
 

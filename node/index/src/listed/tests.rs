@@ -103,7 +103,8 @@ proptest! {
                 prop_assert_eq!(listed, checksums);
                 prop_assert_eq!(listed_object.user_metadata, body.attributes_now().user_metadata);
             }
-            (ListedKind::DeleteMarker, VersionKind::DeleteMarker) | (ListedKind::Tombstone, VersionKind::Tombstone) => {}
+            (ListedKind::DeleteMarker, VersionKind::DeleteMarker)
+            | (ListedKind::Tombstone, VersionKind::Tombstone) => {}
             (_, whole) => panic!("{whole:?} is listed as another kind"),
         }
         // Damage anywhere is detected, including after the start.

@@ -208,7 +208,9 @@ proptest! {
     }
 
     #[test]
-    fn merge_group_is_commutative_and_idempotent(a in any_registers(), b in any_registers(), x in 1u64..9, y in 1u64..9) {
+    fn merge_group_is_commutative_and_idempotent(
+        a in any_registers(), b in any_registers(), x in 1u64..9, y in 1u64..9
+    ) {
         let group = |policies: &Registers<u64>, raw: u64| GroupRow {
             name: "g".to_owned(),
             state: if raw.is_multiple_of(2) { UserState::Active } else { UserState::Deleted },

@@ -132,7 +132,7 @@ fn run(seed: u64) -> u64 {
 #[test]
 fn usage_is_that_of_the_rows_at_any_time() {
     let versions: u64 = (0..SEEDS).map(run).sum();
-    assert!(versions > 500, "the runs must leave objects to say anything about them: {versions}");
+    assert!(versions > 500, "too few objects for a meaningful test: {versions}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn any_steps() -> impl Strategy<Value = Vec<(usize, u8)>> {
     proptest::collection::vec((0..KEYS.len(), 0u8..8), 0..40)
 }
 
-/// Live versions by key and, newest first, stamp; whether each is a delete marker; and the null version's stamp.
+/// The live versions, sorted by key and then newest first. Each value is a version id and a delete marker flag.
 #[derive(Default)]
 struct Model {
     live: BTreeMap<(&'static str, Reverse<Stamp>), (VersionId, bool)>,
@@ -62,7 +62,7 @@ fn run(steps: &[(usize, u8)]) -> (Group, Model) {
     (group, model)
 }
 
-/// One item of a page: key, version, latest, or a common prefix.
+/// One item of a page: a key with its version id and is-latest flag, or a common prefix with `None`.
 type Seen = (String, Option<(VersionId, bool)>);
 
 fn pages(group: &Group, delimiter: Option<&str>, limit: usize) -> Vec<Seen> {

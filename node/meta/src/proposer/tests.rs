@@ -1,4 +1,4 @@
-//! The proposer over a real raft group to whose log others write as well, as after a change of leaders.
+//! Tests the proposer on a real raft group. The tests also write to its log directly, as a previous leader would.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -108,14 +108,14 @@ async fn requests_with_a_refused_stamp_are_stamped_again() {
     let above = fixture.clock.last().plus_ms(150);
     let closed = fixture.group.propose(Command::Close(above).encode()).await.unwrap();
     assert_eq!(Response::decode(&closed).unwrap(), Response::Closed(above));
-    assert!(fixture.clock.last() < above, "the clock must not know of it, or nothing is refused");
+    assert!(fixture.clock.last() < above, "test setup: the clock has already passed the closed timestamp");
 
     let responses: Vec<_> = (0..10).map(|number| fixture.enqueue(&format!("after/{number}"))).collect();
     for response in responses {
         assert!(matches!(response.await.unwrap(), Ok(Outcome::Stored { stamp, .. }) if stamp.timestamp > above));
     }
     let log = fixture.log();
-    assert_eq!(log.len(), 11, "each request once");
+    assert_eq!(log.len(), 11, "each request must be logged exactly once");
     assert!(log.windows(2).all(|pair| pair[0].stamp < pair[1].stamp));
     fixture.end().await;
 }
@@ -126,7 +126,7 @@ async fn no_proposal_is_stamped_before_the_node_serves() {
     let before = fixture.clock.last();
     let mut served_first = false;
     match fixture.put("early").await {
-        Err(MetaError::NotLeader { .. }) => assert_eq!(fixture.clock.last(), before, "it was stamped"),
+        Err(MetaError::NotLeader { .. }) => assert_eq!(fixture.clock.last(), before, "a refused put took a stamp"),
         Ok(_) => served_first = true, // the election was over
         Err(other) => panic!("{other:?}"),
     }

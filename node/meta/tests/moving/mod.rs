@@ -81,12 +81,12 @@ async fn put_until_stored(meta: &Meta, partition: PartitionId, key: &str) {
             match meta.propose(partition, request, put(key), Timestamp::ZERO).await {
                 Ok(Outcome::Stored { .. }) => return,
                 Ok(other) => panic!("{other:?}"),
-                Err(MetaError::Stopped | MetaError::Damaged { .. }) => panic!("a replica that moves ended a write"),
+                Err(MetaError::Stopped | MetaError::Damaged { .. }) => panic!("moving a replica failed a write"),
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
     };
-    timeout(TIMEOUT, stored).await.expect("a write that ends");
+    timeout(TIMEOUT, stored).await.expect("the write timed out");
 }
 
 async fn is_readable(meta: &Meta, partition: PartitionId, key: &str) -> bool {
@@ -98,7 +98,7 @@ async fn is_readable(meta: &Meta, partition: PartitionId, key: &str) -> bool {
             }
         }
     };
-    timeout(TIMEOUT, read).await.expect("a read that ends").unwrap().is_some()
+    timeout(TIMEOUT, read).await.expect("the read timed out").unwrap().is_some()
 }
 
 /// Puts keys through one node and reads each through another one, until it is stopped.
@@ -147,7 +147,7 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        timeout(TIMEOUT, reached).await.expect("the groups follow the plan");
+        timeout(TIMEOUT, reached).await.expect("the groups did not reach the plan");
     }
     assert!(!plan.has_vote(NodeId(2)));
     let moved = async {
@@ -158,7 +158,7 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(TIMEOUT, moved).await.expect("node 4 has the replicas of node 2");
+    timeout(TIMEOUT, moved).await.expect("the replicas of node 2 did not move to node 4");
     assert!(nodes.iter().all(|node| node.meta.group_progress().is_empty()));
 
     is_stopped.store(true, Ordering::Relaxed);
@@ -185,7 +185,7 @@ async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
         nodes.push(Node::start(&directory.path().join(node.to_string()), node, &plan, node < 4, &addresses).await);
     }
     put_until_stored(&nodes[0].meta, partition, "first").await;
-    // A leader would have to know the plan to give up its place.
+    // Remove a follower: a leader steps down only if it knows the plan.
     let removed = (1..3).find(|index| !nodes[*index].meta.serving(partition)).unwrap();
     let standing = |index| if index == removed { GroupStanding::Leaving } else { GroupStanding::Member };
     let node = |index: usize| GroupNode {
@@ -210,7 +210,7 @@ async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
             }
         }
     };
-    timeout(TIMEOUT, read_at_leader).await.expect("a read that the leader serves");
+    timeout(TIMEOUT, read_at_leader).await.expect("no read was served by the leader");
     assert!(nodes[removed].meta.is_here(partition));
     for node in nodes {
         node.stop().await;

@@ -86,7 +86,7 @@ impl Stack {
                 let _ = tokio::time::timeout(Duration::from_millis(20), advanced.changed()).await;
             }
         });
-        waited.await.expect("what was waited for did not come");
+        waited.await.expect("timed out waiting for the condition");
     }
 
     pub async fn stop(self) {

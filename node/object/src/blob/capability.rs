@@ -5,14 +5,14 @@
 //! token  = "1." expiry in hex seconds "." hex of MAC("token", volume, first key, cookie, expiry)
 //! ```
 //!
-//! Keys are assigned in rows of a power of two. A client requests `count` fids and gets the first; the others are
-//! `FID_1`, `FID_2` and so on, with the same cookie. Both MACs are HMAC-SHA256 under separate keys, derived from the
-//! cluster key.
+//! Needle keys are assigned in rows. A row is a range of consecutive keys whose length is a power of two. A client
+//! requests `count` fids and gets the first; the others are `FID_1`, `FID_2` and so on, with the same cookie. Both MACs
+//! are HMAC-SHA256 under separate keys, derived from the cluster key.
 //!
-//! New cookies are made under the version of the cluster key in use. Cookies of older versions stay valid, because
-//! clients store fids for ever, even if the version was retired. Tokens are valid for minutes, including those of a
-//! replaced version. Neither a cookie nor a token names its key version, so a node that may not know all versions can't
-//! refuse a fid definitively.
+//! New cookies are made under the version of the cluster key in use. Clients store fids for ever, so cookies of older
+//! versions stay valid, even after the version is retired. A token is valid for some minutes, even if its key version
+//! is replaced meanwhile. Neither a cookie nor a token names its key version, so a node that may not know all versions
+//! can't refuse a fid definitively.
 //!
 //! Invariants: a cookie can only be guessed by chance, for reading and for writing; a fid beyond the end of its row is
 //! invalid; MACs are compared in constant time.
@@ -74,7 +74,7 @@ pub(crate) struct Capabilities {
 
 /// The keys that derive from all versions of the cluster key.
 struct Derived {
-    /// The version in use first.
+    /// The first element is the version in use.
     versions: Vec<VersionKeys>,
     /// The keys of retired versions, which are used only for cookies.
     retired_cookies: Vec<Deriver>,
@@ -228,7 +228,7 @@ impl Objects {
 
 fn keys_unknown() -> BlobError {
     let reason =
-        "the fid or its token may be of a new cluster key, and this node reaches no other one to get it; retry";
+        "the fid or its token may use a new cluster key, which this node can't fetch from other nodes now; retry";
     BlobError::Unavailable(reason.to_owned())
 }
 
@@ -275,11 +275,11 @@ mod tests {
     #[test]
     fn forged_fids_are_rejected() {
         let first = row(1);
-        assert!(!of_cluster(2).is_ours(at(first, 0)), "another cluster's");
+        assert!(!of_cluster(2).is_ours(at(first, 0)), "the cookie of another cluster was accepted");
         let next = Fid { key: NeedleKey(501), ..first };
-        assert!(!of_cluster(1).is_ours(at(next, 0)), "the cookie is of another key");
+        assert!(!of_cluster(1).is_ours(at(next, 0)), "the cookie of another key was accepted");
         let other = Fid { volume: VolumeId::from_raw(0x401).unwrap(), ..first };
-        assert!(!of_cluster(1).is_ours(at(other, 0)), "the cookie is of another volume");
+        assert!(!of_cluster(1).is_ours(at(other, 0)), "the cookie of another volume was accepted");
         assert!(!of_cluster(1).is_ours(at(Fid { cookie: Cookie(first.cookie.0 ^ 1), ..first }, 0)));
     }
 
@@ -295,7 +295,7 @@ mod tests {
         };
         keys.replace(version(1, None), [version(0, Some(replaced_ms))], []);
         let new = Fid { cookie: capabilities.cookie(old.volume, old.key, 0), ..old };
-        assert_ne!(new, old, "the new version makes the cookies");
+        assert_ne!(new, old, "new cookies must use the new key version");
         assert!(capabilities.is_ours(at(old, 0)) && capabilities.is_ours(at(new, 0)));
         assert!(capabilities.is_valid(at(old, 0), &token, replaced_ms + TOKEN_LIFETIME_MS));
         assert!(!capabilities.is_valid(at(old, 0), &token, replaced_ms + TOKEN_LIFETIME_MS + 1));
@@ -311,11 +311,11 @@ mod tests {
         let granted = of_cluster(1).token(first, 2_000);
         assert!(of_cluster(1).is_valid(at(first, 3), &granted, now));
         assert!(!of_cluster(1).is_valid(at(first, 0), &granted, 2_000_000), "expired");
-        assert!(!of_cluster(2).is_valid(at(first, 0), &granted, now), "another cluster's");
-        assert!(!of_cluster(1).is_valid(at(row(1), 0), &granted, now), "of another row");
+        assert!(!of_cluster(2).is_valid(at(first, 0), &granted, now), "the token of another cluster was accepted");
+        assert!(!of_cluster(1).is_valid(at(row(1), 0), &granted, now), "the token of another row was accepted");
         let later = granted.replacen("1.7d0.", "1.ffff.", 1);
         assert_ne!(later, granted);
-        assert!(!of_cluster(1).is_valid(at(first, 0), &later, now), "its expiry was changed");
+        assert!(!of_cluster(1).is_valid(at(first, 0), &later, now), "a token with a forged expiry was accepted");
         for text in ["", "1.", "1.zz.", "2.7d0.00", &granted[..granted.len() - 1], &format!("{granted}0")] {
             assert!(!of_cluster(1).is_valid(at(first, 0), text, now), "{text:?}");
         }

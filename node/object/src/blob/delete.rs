@@ -35,16 +35,16 @@ impl Objects {
                 // The mirror here still has a blob that the owner has already deleted.
                 RemoteError::NotFound { .. } => BlobError::NotFound,
                 RemoteError::Unreachable { datacenter, .. } => BlobError::Unavailable(format!(
-                    "the blob's volume belongs to datacenter {datacenter}, where a node can't be reached; repeat the delete"
+                    "the blob's volume belongs to datacenter {datacenter}, where a node can't be reached; repeat the \
+                     delete"
                 )),
             })?;
         }
         Ok(size)
     }
 
-    /// An earlier delete may have missed a replica of this datacenter, which then still serves the blob. The repeated
-    /// delete, which finds the blob already deleted, reaches that replica too. Never applies to a fid that does not
-    /// belong to a blob.
+    /// Deletes a blob again although it was not found. An earlier delete may have missed a replica in this datacenter,
+    /// which would still serve the blob. A needle that is not a blob is never deleted.
     async fn delete_remains(&self, address: BlobAddress, error: &BlobError) {
         if let (BlobError::NotFound, Ok(fid)) = (error, self.assigned(address))
             && fid.volume.datacenter() == self.datacenter()

@@ -11,7 +11,7 @@ pub enum BlobError {
     /// cases.
     #[error("there is no such blob")]
     NotFound,
-    /// This cluster never assigned the fid, or the row is shorter.
+    /// This cluster never assigned the fid, or its `_N` suffix is beyond the assigned range.
     #[error("this fid was not assigned: request one from /dir/assign")]
     NotAssigned,
     #[error(
@@ -30,7 +30,7 @@ pub enum BlobError {
     BadDigest,
     #[error("{argument}: {reason}")]
     InvalidArgument { argument: &'static str, reason: String },
-    /// The existing machines can't satisfy the code; names what is missing (code-fits-machines).
+    /// The existing machines can't satisfy the replica code. The text names what is missing (code-fits-machines).
     #[error("{0}")]
     Impossible(String),
     /// Above a limit of this node: slow down and retry (503).
@@ -61,7 +61,7 @@ impl From<ControlError> for BlobError {
             )),
             error => {
                 tracing::error!(%error, "no volume for a blob");
-                Self::Unavailable("no volume takes bytes now".to_owned())
+                Self::Unavailable("no volume accepts writes now".to_owned())
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Reads a blob: one read for its head and first bytes, from this node if possible, and a stream for the rest.
 //!
 //! Invariants: all data is verified; a fid of another datacenter's volume is looked up there too before it is reported
-//! as unknown; an expired blob is unknown; first bytes count towards the transfer memory until their reader drops them.
+//! as not found; an expired blob is not found; the bytes of the first read count towards the transfer memory until
+//! their reader drops them.
 
 use std::ops::Range;
 
@@ -39,7 +40,7 @@ pub struct OpenBlob {
     objects: Objects,
     fid: Fid,
     pub info: BlobInfo,
-    /// The size of the needle before the blob's data, and its total size.
+    /// The size of the head that precedes the blob's data in the needle.
     head_size: u64,
     needle_size: u32,
     /// The first bytes of the data.

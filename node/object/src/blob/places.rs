@@ -98,7 +98,8 @@ impl Objects {
         Ok(vec![control.mirror_node(volume).unwrap_or_else(|| self.node_id())])
     }
 
-    /// Creates a volume with the code on this node if none there accepts appends. Returns how many accept them.
+    /// Creates a volume with this replica code on this node, unless it has an open one. Returns the number of open
+    /// ones.
     ///
     /// # Errors
     /// `Impossible` names what is missing for the code; `Unavailable`.

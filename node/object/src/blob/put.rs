@@ -34,7 +34,7 @@ pub struct PutBlob {
     pub content_type: String,
     /// The current time if absent.
     pub modified_unix_ms: Option<u64>,
-    /// The blob expires after this time; if absent, after the time to live that its fid was assigned with.
+    /// The blob's time to live. If absent, the time to live that its fid was assigned with applies.
     pub ttl_ms: Option<u64>,
     pub body: ByteStream,
     /// Size of the body, if it was announced.
@@ -135,14 +135,15 @@ impl Objects {
         let error = match tokio::time::timeout(APPEND_WAIT, append).await {
             Ok(Ok(_)) => return Ok(outcome),
             Ok(Err(error)) if error.take_another() => {
-                tracing::warn!(volume = %fid.volume, %error, "a blob's volume takes nothing more");
+                tracing::warn!(volume = %fid.volume, %error, "a blob's volume accepts no more writes");
                 self.inner.control.report_failed(fid.volume).await;
                 return Err(no_more(fid.volume));
             }
             Ok(Err(error)) => error.to_string(),
             Err(_) => "it takes too long".to_owned(),
         };
-        // A repeated write, or a fid that was used twice: the existing content decides.
+        // The append may have failed because the needle exists. The same content means a repeated write, which
+        // succeeds. Other content means that the fid was used twice.
         match self.open_needle(fid).await {
             Ok(known) if (known.info.size, &known.info.etag) == (outcome.size, &outcome.etag) => Ok(outcome),
             Ok(_) => Err(BlobError::Exists),

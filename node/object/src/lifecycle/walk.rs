@@ -10,7 +10,7 @@ use meridian_types::{DatacenterId, Stamp, Timestamp};
 
 use super::{LifecycleRule, at, due_unix_ms};
 
-/// The current time, and the limits of this datacenter.
+/// The current time, and the other values that determine what this datacenter may expire.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     pub now_unix_ms: u64,
@@ -254,10 +254,10 @@ mod tests {
         let versions =
             [marker("a", stamp(2, 1), true), marker("b", stamp(2, 1), true), object("b", stamp(1, 1), false)];
         assert_eq!(walk(&versions, &lone, clock(3)), ["remove a 2"]);
-        assert_eq!(walk(&versions, &expiring(2), clock(4)), ["remove a 2"], "by age too");
+        assert_eq!(walk(&versions, &expiring(2), clock(4)), ["remove a 2"], "markers also expire by age");
         assert!(walk(&versions, &expiring(2), clock(3)).is_empty());
         let behind = Clock { everywhere: Timestamp::from_unix_ms(BASE + DAY), ..clock(3) };
-        assert!(walk(&versions, &lone, behind).is_empty(), "an older version may be under way");
+        assert!(walk(&versions, &lone, behind).is_empty(), "an older version may be in transit");
     }
 
     #[test]

@@ -36,7 +36,8 @@ const PAGE_PAUSE: Duration = Duration::from_millis(20);
 const ROUNDS_IN_DAY: u32 = 24;
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// The minimum time that another datacenter gets to remove its own versions; a day, if days are longer.
+/// The lower bound of the grace period in which another datacenter may expire its own versions first. The grace period
+/// is normally one day; this bound matters for the short days of tests.
 const GRACE_MIN: Duration = Duration::from_secs(60);
 
 /// Parses the lifecycle document of a bucket; disabled rules are omitted.
@@ -119,7 +120,12 @@ impl Worker<'_> {
             for &partition in &led {
                 if let Err(failure) = self.walk(partition, bucket, rules).await {
                     let bucket = bucket.name.as_str();
-                    tracing::warn!(%failure, bucket, %partition, "lifecycle: a walk ended early; the next round begins anew");
+                    tracing::warn!(
+                        %failure,
+                        bucket,
+                        %partition,
+                        "lifecycle: a walk ended early; the next round begins anew"
+                    );
                 }
             }
         }

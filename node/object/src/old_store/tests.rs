@@ -52,7 +52,7 @@ fn a_page_ends_where_the_shorter_of_the_two_does() {
     let here = || page([entry("a", None), entry("c", None)], &[], Some("c"));
     let there = || page([entry("b", Some(1)), entry("d", Some(1))], &[], None);
     let merged = merge_pages(here(), there(), 10);
-    assert_eq!(keys(&merged), [("a", 0), ("b", 1), ("c", 0)], "there may be more here before d");
+    assert_eq!(keys(&merged), [("a", 0), ("b", 1), ("c", 0)], "more local keys may precede d");
     assert_eq!((merged.truncated, merged.next.as_deref()), (true, Some("c")));
     let merged = merge_pages(here(), there(), 2);
     assert_eq!((keys(&merged).len(), merged.truncated, merged.next.as_deref()), (2, true, Some("b")));

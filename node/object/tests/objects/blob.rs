@@ -184,7 +184,7 @@ async fn conditions_and_ranges_apply_to_blobs() {
     assert!(matches!(opened.requested(&unless, None), Err(ObjectError::NotModified { .. })));
     let range = opened.requested(&Preconditions::default(), Some(meridian_object::RangeSpec::Suffix(2))).unwrap();
     assert_eq!(range, 3..5);
-    let BlobBody::Whole(bytes) = opened.body(range).await.unwrap() else { panic!("a small blob comes at once") };
+    let BlobBody::Whole(bytes) = opened.body(range).await.unwrap() else { panic!("a small blob was streamed") };
     assert_eq!(bytes, "lo");
     stack.stop().await;
 }

@@ -112,7 +112,7 @@ async fn frozen_buckets_reject_mutations() {
     let attempt = WriteFreezeAttempt { datacenter: here(), attempt: RequestId([7; 16]) };
     let report = freeze_bucket(&stack.meta, here(), id, attempt, WriteFreezeStep::Raise).await.unwrap();
     assert!(!report.empty);
-    assert_eq!(report.positions.len(), usize::from(PARTITIONS) + 1, "the catalog's too");
+    assert_eq!(report.positions.len(), usize::from(PARTITIONS) + 1, "including the catalog");
     let written = partition_of(id, &key("k"), PARTITIONS);
     let of_objects = report.positions.into_iter().filter(|position| !position.partition.is_catalog());
     for WriteFreezePosition { partition, sequence, .. } in of_objects {
@@ -191,7 +191,7 @@ async fn writes_waiting_for_remote_acknowledgement_are_bounded() {
     assert!(matches!(turn(), Err(ObjectError::Busy(_))));
     assert!(
         stack.objects.ack(Some(b"local")).is_ok() && stack.objects.ack(None).is_ok(),
-        "these do not wait for others"
+        "local acknowledgements need no slot"
     );
     turns.pop();
     assert!(turn().is_ok());

@@ -47,7 +47,7 @@ fn refusal<T>(result: Result<T, ObjectError>) -> &'static str {
     match result {
         Err(ObjectError::Refused { code, .. }) => code,
         Err(error) => panic!("{error:?}"),
-        Ok(_) => panic!("it was let through"),
+        Ok(_) => panic!("the request was not refused"),
     }
 }
 
@@ -266,7 +266,7 @@ async fn default_encryption_applies_to_requests_without_their_own() {
     assert_eq!(method("kms").await, Some(kms));
     set(Some("<Rule/>".to_owned())).await;
     let damaged = stack.put(&bucket, "damaged", b"bytes").await;
-    assert!(matches!(damaged, Err(ObjectError::Storage(_))), "nothing is stored plain by mistake: {damaged:?}");
+    assert!(matches!(damaged, Err(ObjectError::Storage(_))), "an unreadable default must fail the write: {damaged:?}");
     set(None).await;
     assert_eq!(method("plain").await, None);
     stack.stop().await;
@@ -301,10 +301,10 @@ async fn plaintext_and_keys_are_not_on_disk() {
     }
     stack.put(&bucket, "plain", &marker("plain")).await.unwrap();
     stack.stop().await;
-    assert_eq!(files_with(directory.path(), &marker("plain")).len(), 1, "plain bytes would be found");
+    assert_eq!(files_with(directory.path(), &marker("plain")).len(), 1, "the search must find unencrypted bytes");
     for (name, _) in ways {
         assert_eq!(files_with(directory.path(), &marker(name)), [""; 0], "{name}");
     }
     assert_eq!(files_with(directory.path(), &customer_key), [""; 0]);
-    assert_eq!(files_with(directory.path(), &[7; 32]), [""; 0], "the cluster's key");
+    assert_eq!(files_with(directory.path(), &[7; 32]), [""; 0], "the cluster key is on disk");
 }

@@ -54,7 +54,7 @@ async fn writes_are_rejected_while_the_home_is_in_another_datacenter() {
     let (bucket, attributes) = (name.clone(), Default::default());
     let upload = CreateUploadRequest { bucket, key: key("u"), attributes, checksum: None };
     assert!(is_elsewhere(stack.objects.create_upload(upload).await));
-    assert_eq!(stack.get(&name, "k").await.unwrap(), b"x", "reads go on");
+    assert_eq!(stack.get(&name, "k").await.unwrap(), b"x", "reads must still work");
     // A write that had read the bucket before the move is refused by `apply`.
     let operation = Operation::Put {
         bucket: id,
@@ -141,6 +141,6 @@ async fn a_bucket_is_created_with_its_home_or_not_created() {
     stack.objects.traced(&trace).delete_bucket(&name).await.unwrap();
     let token = trace.token();
     let own = token.iter().find(|(origin, _)| *origin == here());
-    assert!(own.is_some_and(|(_, seen)| seen > bucket.created.timestamp), "the deletion's own stamp is waited for");
+    assert!(own.is_some_and(|(_, seen)| seen > bucket.created.timestamp), "the token does not cover the deletion");
     stack.stop().await;
 }

@@ -109,7 +109,7 @@ async fn what_is_gone_at_the_source_is_removed_and_can_come_back() {
     let ended = stack.objects.set_import(&bucket, None).await.unwrap();
     stack.objects.remove_import_marker(&ended, &key("a")).await.unwrap();
     let late = stack.objects.import_version(&row, version("b", ImportedSlot::Null, MODIFIED_MS, b"old")).await;
-    assert!(matches!(late, Err(ObjectError::Unavailable { .. })), "the import has ended");
+    assert!(matches!(late, Err(ObjectError::Unavailable { .. })), "a version was not refused after the import ended");
     stack.objects.delete_bucket(&bucket).await.unwrap();
     stack.stop().await;
 }
@@ -126,7 +126,7 @@ async fn versions_of_one_moment_get_places_of_their_own() {
         stack.objects.import_version(&row, version).await.unwrap()
     };
     assert_eq!((import('x').await, import('x').await), (ImportOutcome::Stored, ImportOutcome::Kept));
-    assert_eq!(import('y').await, ImportOutcome::Stored, "the number of x was given to y at the source");
+    assert_eq!(import('y').await, ImportOutcome::Stored, "y must be stored although it has the same rank as x");
     assert_eq!((import('x').await, import('y').await), (ImportOutcome::Kept, ImportOutcome::Kept));
     stack.stop().await;
 }
@@ -216,8 +216,8 @@ async fn reads_find_what_has_not_arrived() {
     assert!(matches!(stack.objects.put(exclusive).await, Err(ObjectError::PreconditionFailed(_))));
 
     fake.is_down.store(true, Ordering::Relaxed);
-    assert_eq!(read("small").await.unwrap(), b"small", "it has arrived");
-    assert!(matches!(read("missing").await, Err(ObjectError::Unavailable { .. })), "it may be there");
+    assert_eq!(read("small").await.unwrap(), b"small", "an imported object must not need the old store");
+    assert!(matches!(read("missing").await, Err(ObjectError::Unavailable { .. })), "the old store may have the key");
     stack.put(&bucket, "large", b"client").await.unwrap();
     stack.objects.delete(&bucket, delete_item("small")).await.unwrap();
     assert_eq!(read("large").await.unwrap(), b"client");

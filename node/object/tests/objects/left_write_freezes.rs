@@ -1,5 +1,5 @@
-//! Write freezes whose coordinator failed: the partitions that hold them lift them, and only after the response that
-//! nothing was or will be committed under them (freeze-bucket-everywhere).
+//! Write freezes whose coordinator failed. The partitions that hold them lift them, but only after they have learned
+//! that the attempt will commit nothing more (freeze-bucket-everywhere).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -148,7 +148,7 @@ async fn write_freezes_of_deleted_buckets_stay_and_are_not_checked_again() {
     let lifting = keep_lifting(&stack);
     let started = Instant::now();
     while open() > 0 {
-        assert!(started.elapsed() < WAIT, "they are looked at for ever");
+        assert!(started.elapsed() < WAIT, "the write freezes of deleted buckets are still open");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     for partition in partitions() {

@@ -38,7 +38,7 @@ async fn writes_wait_for_a_copy_when_the_budget_is_used_up() {
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("guarded").await;
     let refused = stack.objects.set_loss_budget(&bucket, Some(BUDGET)).await;
-    assert!(matches!(refused, Err(ObjectError::InvalidArgument { .. })), "its code keeps no copy elsewhere");
+    assert!(matches!(refused, Err(ObjectError::InvalidArgument { .. })), "a budget needs a remote copy");
     set(&stack, &bucket, BUDGET).await;
     let events = || std::mem::take(&mut *stack.elsewhere.budget_events.lock());
 

@@ -167,7 +167,8 @@ async fn failed_request_bodies_commit_nothing() {
     assert!(matches!(stack.objects.put(metadata).await, Err(ObjectError::MetadataTooLarge)));
 
     assert_eq!(stack.get(&bucket, "k").await.unwrap(), b"before");
-    // Remains of failed bodies are hashed and appended to the end, then deleted, and release their budget.
+    // Failed bodies finish their hashing and their appends first. Then their chunks are deleted and their memory is
+    // released.
     let started = Instant::now();
     while stack.objects.transfer_memory_free_bytes() != memory || live_needles(&stack) != before {
         assert!(started.elapsed() < ORPHANS_WAIT, "orphans stay: {} needles, {before} before", live_needles(&stack));
@@ -196,7 +197,7 @@ async fn failed_small_bodies_are_never_written_to_disk() {
     }
     // Appends to a volume run in order: leftover data would be before this one.
     stack.put(&bucket, "k", b"again").await.unwrap();
-    assert_eq!(written() - before, before - first, "one body more, of the same size");
+    assert_eq!(written() - before, before - first, "a failed body was written to a volume");
     stack.stop().await;
 }
 

@@ -41,7 +41,7 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
     let refused = rename(&stack, &bucket, "other", "to-0", Condition::Absent).await;
     assert!(matches!(refused, Err(ObjectError::PreconditionFailed(_))), "{refused:?}");
     let again = rename(&stack, &bucket, "other", "to-0", Condition::None).await;
-    assert!(!again.unwrap().is_copied, "it is not lent any more");
+    assert!(!again.unwrap().is_copied, "the refused rename did not end its loan");
     assert_eq!(stack.get(&bucket, "to-0").await.unwrap(), b"other");
     stack.stop().await;
 }

@@ -86,7 +86,7 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
     for number in 0..3 {
         let other = pattern(2 * CHUNK_SIZE_MAX, number);
         let put = tokio::time::timeout(DEADLINE, stack.put(&bucket, "other", &other)).await;
-        put.expect("other requests do not wait for slow clients").unwrap();
+        put.expect("a request waited for the slow clients").unwrap();
         assert!(stack.get(&bucket, "other").await.unwrap() == other);
     }
     until("slow uploads keep the memory of chunks", || {
@@ -104,7 +104,7 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
         assert!(stack.get(&bucket, &format!("slow-{number}")).await.unwrap() == data, "{number}");
     }
     let opened = stack.objects.open_blob(blob).await.unwrap();
-    let BlobBody::Stream(read) = opened.body(0..data.len() as u64).await.unwrap() else { panic!("it is a large one") };
+    let BlobBody::Stream(read) = opened.body(0..data.len() as u64).await.unwrap() else { panic!("not streamed") };
     assert!(collect(read).await.unwrap() == data);
     until("memory is not given back", || stack.objects.transfer_memory_free_bytes() == free).await;
     stack.stop().await;
@@ -131,7 +131,7 @@ async fn stalled_readers_leave_memory_to_others() {
         }
         readers.push((size, last, body));
     }
-    assert!(stack.objects.transfer_memory_free_bytes() < free, "what readers keep is counted");
+    assert!(stack.objects.transfer_memory_free_bytes() < free, "the pieces that readers hold are not counted");
     let other = pattern(2 * CHUNK_SIZE_MAX, 3);
     stack.put(&bucket, "other", &other).await.unwrap();
     assert!(stack.get(&bucket, "other").await.unwrap() == other);

@@ -42,7 +42,7 @@ async fn versions_are_written_read_hidden_and_deleted() {
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("versions").await;
     let unversioned = stack.put(&bucket, "k", b"zero").await.unwrap();
-    assert_eq!(unversioned.version, None, "no ids before there are versions");
+    assert_eq!(unversioned.version, None, "a bucket without versioning must show no version id");
     set(&stack, &bucket, Versioning::Enabled).await;
     let mut versions = vec![VersionId::Null];
     for data in [b"one".as_slice(), b"two"] {
@@ -148,7 +148,7 @@ async fn imported_versions_are_found_by_their_original_id() {
     let removal = DeleteItem { version: Some(name), ..delete_item("k") };
     assert!(stack.objects.delete(&bucket, removal.clone()).await.unwrap().existed);
     assert!(matches!(stack.objects.head(request).await, Err(ObjectError::NoSuchVersion { .. })));
-    assert!(!stack.objects.delete(&bucket, removal).await.unwrap().existed, "again");
+    assert!(!stack.objects.delete(&bucket, removal).await.unwrap().existed, "removed twice");
     assert_eq!(read(&stack, &bucket, None).await.unwrap(), b"new");
     stack.stop().await;
 }
@@ -191,7 +191,7 @@ async fn default_retention_applies_to_writes_and_copies() {
     let retention = stack.objects.head(get_request(&bucket, "k")).await.unwrap().info.attributes.retention.unwrap();
     assert_eq!(retention.mode, mode);
     assert!(matches!(stack.objects.delete(&bucket, removal(version)).await, Err(ObjectError::Locked)));
-    assert!(stack.objects.delete(&bucket, delete_item("k")).await.unwrap().marker, "a marker hides it all the same");
+    assert!(stack.objects.delete(&bucket, delete_item("k")).await.unwrap().marker, "a lock must allow a marker");
     let shorter = Some(Retention { until_unix_ms: retention.until_unix_ms - 1, ..retention });
     let shorten = change(&bucket, Some(version), Change::Retention(shorter));
     assert!(matches!(stack.objects.change(shorten.clone()).await, Err(ObjectError::Locked)));

@@ -1,4 +1,4 @@
-//! The table of cases.
+//! Table-driven tests of access decisions.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ impl Case {
         decide(caller, Question { action, resource, context: &Context::new(), need }, target)
     }
 
-    /// Whether own, writer, other and an anonymous caller are allowed.
+    /// Whether the accounts `own`, `writer` and `other`, and an anonymous caller, are allowed.
     fn table(&self, action: &str, need: Need) -> [bool; 4] {
         let [own, writer, other] = ["own", "writer", "other"].map(account);
         [Caller::User(&own), Caller::User(&writer), Caller::User(&other), Caller::Anonymous]
@@ -148,7 +148,7 @@ fn public_access_blocks_disable_public_acls_and_policies() {
     let block = PublicAccessBlock { restrict_public_buckets: true, ..PublicAccessBlock::default() };
     let policy = Some(bucket_policy("Allow", json!("*"), "s3:GetObject"));
     let restricted = Case { policy, block, ..Case::default() };
-    assert_eq!(restricted.table(GET.0, GET.1), [true, true, false, false], "the writer has its list");
+    assert_eq!(restricted.table(GET.0, GET.1), [true, true, false, false], "the writer owns the object");
     let policy = Some(bucket_policy("Allow", json!({ "AWS": "other" }), "s3:GetObject"));
     assert_eq!(Case { policy, block, ..Case::default() }.table(GET.0, GET.1), [false, true, true, false]);
 }
@@ -200,7 +200,7 @@ fn session_policies_limit_the_permissions() {
     assert!(case.is_allowed(Caller::User(&session("s3:PutObject")), PUT.0, PUT.1));
     assert!(!case.is_allowed(Caller::User(&session("s3:PutObject")), LIST.0, LIST.1));
     let foreign = UserCaller { id: "x".into(), account: "x".into(), ..session("s3:*") };
-    assert!(!case.is_allowed(Caller::User(&foreign), PUT.0, PUT.1), "a session policy gives nothing");
+    assert!(!case.is_allowed(Caller::User(&foreign), PUT.0, PUT.1), "a session policy must not add rights");
 }
 
 fn worker(name: &str, policies: Vec<Arc<Policy>>) -> UserCaller {

@@ -138,7 +138,8 @@ fn deny_with_not_principal_exempts_the_account_but_not_its_users() {
     let (root, worker, other) = (user("c1", "ann"), user("u1", "worker"), user("u2", "other"));
     let denied = |effect: &str, principals: Value| {
         let document = json!({ "Statement": {
-            "Effect": effect, "NotPrincipal": { "AWS": principals }, "Action": "s3:*", "Resource": "arn:aws:s3:::photos/*",
+            "Effect": effect, "NotPrincipal": { "AWS": principals }, "Action": "s3:*",
+            "Resource": "arn:aws:s3:::photos/*",
         } });
         let policy = parse(&document).unwrap();
         [&root, &worker, &other].map(|user| {
@@ -148,7 +149,7 @@ fn deny_with_not_principal_exempts_the_account_but_not_its_users() {
     let both = json!(["arn:aws:iam::c1:root", "arn:aws:iam::c1:user/worker"]);
     assert_eq!(denied("Deny", both.clone()), [false, false, true]);
     assert_eq!(denied("Deny", json!("arn:aws:iam::c1:root")), [false, true, true]);
-    assert_eq!(denied("Allow", both), [false, false, false], "what is given to others is not given to the account");
+    assert_eq!(denied("Allow", both), [false, false, false], "an allow must skip the whole excluded account");
 }
 
 #[test]

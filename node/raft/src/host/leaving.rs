@@ -34,9 +34,9 @@ impl RaftHost {
         Ok(found)
     }
 
-    /// Stops this node's replica of a group and deletes it, if `has_left`; `members` are those that the group should
-    /// have. Returns false, and leaves the rows, if the leader does not confirm it a second time; the caller should
-    /// then retry.
+    /// Stops this node's replica of a group and deletes it. Call it after `has_left` has returned true. `members` are
+    /// the group's target members. After the stop, the leader must confirm again that this node is not a member. If it
+    /// does not, the rows are kept and the result is false; the caller should then retry.
     ///
     /// # Errors
     /// `Running` while the group is being started, `Stopped`, `Store`.
@@ -54,7 +54,8 @@ impl RaftHost {
         if let Some(running) = running {
             running.stop(group).await;
         }
-        // The leader might have added this node again, and count on what the replica acknowledged before it stopped.
+        // Ask again: the leader may have added this node back, and may rely on entries that the replica acknowledged
+        // before it stopped.
         let Some(committed) = self.committed_without_this_node(group, members).await else { return Ok(false) };
         let store = self.store.clone();
         let deleted = tokio::task::spawn_blocking(move || delete_replica(&store, group, committed)).await;
@@ -103,7 +104,8 @@ impl RaftHost {
         None
     }
 
-    /// Whether the replica's log has reached the position at which this node left the group.
+    /// Whether this replica may vote. A node that left the group has deleted entries that it had acknowledged. So after
+    /// it rejoins, it may vote only once its log has reached the commit index at which it left.
     pub(crate) fn may_vote(&self, group: GroupId) -> bool {
         let groups = self.groups.lock();
         let Some(Some(running)) = groups.running.get(&group) else { return false };

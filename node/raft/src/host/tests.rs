@@ -1,4 +1,4 @@
-//! Whole groups: alone, and three over gRPC on loopback.
+//! Tests of whole groups: with a single member, and with three members over gRPC on loopback.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -82,8 +82,8 @@ fn open_store(path: &Path) -> Store {
     Store::open(path, &SharedMemory::new(1 << 20, 16 << 20)).unwrap()
 }
 
-/// The store of a node that may have been stopped a moment ago: a call that it was serving when its server was
-/// aborted still holds it until it notices.
+/// Opens the store of a node that may have been stopped a moment ago. It retries, because a call that was running when
+/// the server was aborted may still hold the store.
 async fn reopened_store(path: &Path) -> Store {
     let reopened = async {
         loop {
@@ -96,7 +96,7 @@ async fn reopened_store(path: &Path) -> Store {
             }
         }
     };
-    timeout(TIMEOUT, reopened).await.expect("a stopped node lets go of its store")
+    timeout(TIMEOUT, reopened).await.expect("the stopped node did not release its store")
 }
 
 /// Where the members are; a missing one has no address.
@@ -231,7 +231,7 @@ async fn the_log_of_a_busy_group_stays_short_in_count_and_in_bytes() {
     drop((host, group, store));
 
     let (host, group) = alone(directory.path()).await;
-    assert_eq!(count_in(&group.view()), proposed, "a trimmed log is enough for a restart");
+    assert_eq!(count_in(&group.view()), proposed, "commands are missing after a restart from a trimmed log");
     let store = host.store().clone();
     for command in commands(0..1000) {
         propose(&group, command).await.unwrap();
@@ -425,7 +425,7 @@ async fn purged_above(store: &Store, index: u64) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(TIMEOUT, purged).await.expect("the log is trimmed");
+    timeout(TIMEOUT, purged).await.expect("the log was not trimmed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -50,7 +50,7 @@ fn part(view: &GroupView, checkpoint: u64, after: &Bytes, size_target: usize) ->
 }
 
 fn after(taken: Result<Taken, SnapshotError>) -> Bytes {
-    let Taken::After(after) = taken.unwrap() else { panic!("the copy is not whole yet") };
+    let Taken::After(after) = taken.unwrap() else { panic!("the copy was complete too early") };
     after
 }
 
@@ -89,8 +89,8 @@ fn a_copy_goes_on_where_it_ended_and_never_from_another_checkpoint() {
     assert_eq!(after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::from_static(&[9]), 9000))), first);
     let second = after(copies.take(&to, GROUP, &part(&view, 1, &first, 9000)));
     assert!(second > first);
-    assert_eq!(after(copies.take(&to, GROUP, &part(&view, 2, &second, 9000))), Bytes::new(), "it begins anew");
-    assert!(rows(&to).is_empty(), "nothing is state before the last part");
+    assert_eq!(after(copies.take(&to, GROUP, &part(&view, 2, &second, 9000))), Bytes::new(), "must restart");
+    assert!(rows(&to).is_empty(), "rows became visible before the last part");
 }
 
 #[test]

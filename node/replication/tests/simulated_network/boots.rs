@@ -1,5 +1,6 @@
-//! Calls between datacenters over a simulated network that cuts, delays and repairs links, in virtual time: the shipped
-//! service, the shipped channel with its TLS, deadlines and keep-alives, and the shipped requests of a boot.
+//! Calls between datacenters over a simulated network that cuts, delays and repairs links, in virtual time: the test
+//! uses the production service, the production channel with its TLS, deadlines and keep-alives, and the real boot
+//! requests.
 //!
 //! Only the network causes failures. Checked invariants: a call to a silent peer ends at its deadline, a boot at its
 //! limit; after a repair the same channel works again; silence changes no state.
@@ -144,7 +145,7 @@ fn calls_time_out_and_their_channel_recovers_after_a_partition() {
             while ask().await.0.is_err() {}
             let took = repaired.elapsed();
             let bound = timings.keep_alive_interval + timings.keep_alive_timeout + timings.connect_timeout + DEADLINE;
-            assert!(took <= bound, "carries again after {took:?}");
+            assert!(took <= bound, "the channel recovered only after {took:?}");
         }
         Outcome::Ok(())
     });

@@ -101,7 +101,7 @@ impl Datacenter {
             let identity = identity.clone();
             let (volumes, handler) = (volumes.clone(), replicas.handler());
             let forwarded: meridian_replication::ForwardHandler =
-                std::sync::Arc::new(|_, _| Box::pin(async { panic!("no client's request crosses here") }));
+                std::sync::Arc::new(|_, _| Box::pin(async { panic!("unexpected forwarded request") }));
             servers.spawn(async move {
                 serve_bulk(bulk, (identity, members()), volumes, handler, forwarded, std::future::pending()).await;
             });

@@ -30,8 +30,8 @@ const TICK: Duration = Duration::from_millis(2);
 /// The minimum real time that each step gives the disks. Their threads do not use virtual time, and must not look slow
 /// in it.
 const DISKS: Duration = Duration::from_micros(120);
-/// The same minimum while a write waits for the disks, and after it has waited for `STALLED`: a busy machine is not a
-/// slow disk.
+/// The same minimum while a write waits for the disks, and after it has waited for `STALLED`. These are longer, so that
+/// a busy test machine does not look like a slow disk.
 const DISKS_WRITING: Duration = Duration::from_micros(500);
 const DISKS_STALLED: Duration = Duration::from_millis(5);
 const STALLED: Duration = Duration::from_millis(50);
@@ -94,7 +94,7 @@ impl Shared {
         turmoil::sim_elapsed().unwrap().saturating_sub(begins)
     }
 
-    /// The real time that the loop leaves the disks now.
+    /// How long the loop sleeps in real time after this step, to let the disks work.
     fn pace(&self, now: Duration) -> Duration {
         let since = self.writing_since.iter().map(|since| since.load(Ordering::Relaxed)).filter(|since| *since > 0);
         match since.min() {
@@ -123,13 +123,13 @@ impl Shared {
                     finish: None,
                 };
                 let put = tokio::time::timeout(WRITE_MAX, datacenter.objects.put(request)).await;
-                let put = put.expect("a write waits for no other datacenter").unwrap();
+                let put = put.expect("a local write timed out").unwrap();
                 (put.stamp, Some(put.etag), Some(size))
             }
             Act::Delete => {
                 let item = DeleteItem { key, version: None, condition: Condition::None, bypass_governance: false };
                 let deleted = tokio::time::timeout(WRITE_MAX, datacenter.objects.delete(&bucket(), item)).await;
-                (deleted.expect("a delete waits for no other datacenter").unwrap().stamp, None, None)
+                (deleted.expect("a local delete timed out").unwrap().stamp, None, None)
             }
         };
         writing_since.store(0, Ordering::Relaxed);
@@ -162,7 +162,7 @@ impl Shared {
                     continue;
                 }
             }
-            assert!(took() <= HEALED_MAX, "{}: everything is here after {:?}", NAMES[index], took());
+            assert!(took() <= HEALED_MAX, "{}: fully replicated only after {:?}", NAMES[index], took());
             self.healing_ms_max.fetch_max(took().as_millis() as u64, Ordering::Relaxed);
             return;
         }
@@ -177,7 +177,7 @@ impl Shared {
         let visible = winners.iter().filter(|(_, (_, put))| put.is_some());
         let expected: Vec<_> = visible.map(|(key, (stamp, _))| ((*key).to_owned(), *stamp)).collect();
         let shown: Vec<_> = listed.iter().map(|(key, stamp, _)| (key.clone(), *stamp)).collect();
-        assert_eq!(shown, expected, "{} lists the winners", NAMES[index]);
+        assert_eq!(shown, expected, "{} does not list the winners", NAMES[index]);
         for (key, (_, put)) in winners {
             let Some((number, size)) = put else { continue };
             let request = GetRequest {
@@ -341,15 +341,15 @@ fn run(seed: u64) -> Trace {
     let (grpc, bulk) = (connections(|taken| &taken.grpc) - grpc, connections(|taken| &taken.bulk) - bulk);
     let seen_down = shared.seen_down.load(Ordering::Relaxed);
     println!(
-        "seed {seed}: {:?} of virtual time, {grpc} gRPC and {bulk} bulk connections made again, a link seen down {seen_down} times, all \
-         everywhere {} ms after the heal",
+        "seed {seed}: {:?} of virtual time, {grpc} gRPC and {bulk} bulk reconnections, a link seen down \
+         {seen_down} times, fully replicated {} ms after the heal",
         sim.elapsed(),
         shared.healing_ms_max.load(Ordering::Relaxed)
     );
-    assert!(grpc >= 3 && bulk >= 3, "seed {seed}: connections die in faults and are made anew: {grpc}, {bulk}");
-    assert!(seen_down >= 3, "seed {seed}: a silent link shows: {seen_down}");
+    assert!(grpc >= 3 && bulk >= 3, "seed {seed}: too few gRPC and bulk reconnections: {grpc}, {bulk}");
+    assert!(seen_down >= 3, "seed {seed}: too few silent links were shown: {seen_down}");
     drop(sim);
-    Arc::try_unwrap(shared).ok().expect("nobody else has it").trace.into_inner()
+    Arc::try_unwrap(shared).ok().expect("the shared state is still in use").trace.into_inner()
 }
 
 fn check(seed: u64) -> Trace {
@@ -359,7 +359,7 @@ fn check(seed: u64) -> Trace {
     for (name, conflicts) in NAMES.iter().zip(&trace.conflicts).skip(1) {
         assert_eq!(*conflicts, trace.conflicts[0], "seed {seed}: {name} shows other conflicts");
     }
-    assert!(!trace.conflicts[0].is_empty(), "seed {seed}: some concurrent writes lost");
+    assert!(!trace.conflicts[0].is_empty(), "seed {seed}: no conflicts were recorded");
     assert!(!trace.listed[0].is_empty() && trace.listed[0].len() <= KEYS.len());
     trace
 }

@@ -39,8 +39,8 @@ pub(crate) struct Authority {
 pub(crate) enum NotAllowed {
     /// The request has neither a valid token nor a valid signature.
     #[error(
-        "send the token of /dir/assign as `Authorization: Bearer TOKEN`, or sign the request with SigV4 (service `meridian`) by \
-         a key with the admin policy"
+        "send the token of /dir/assign as `Authorization: Bearer TOKEN`, or sign the request with SigV4 \
+         (service `meridian`) by a key with the admin policy"
     )]
     Unknown,
     #[error(transparent)]

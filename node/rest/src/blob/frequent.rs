@@ -1,4 +1,4 @@
-//! The most frequent requests: assigning a fid, and writing or reading one blob.
+//! The most frequent requests: assigning a fid, and writing or reading one blob. They bypass the router.
 //!
 //! Invariant: they call the same functions as the router.
 

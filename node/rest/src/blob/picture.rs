@@ -49,7 +49,7 @@ enum Mode {
 pub(super) enum PictureError {
     #[error("{0}")]
     Argument(String),
-    #[error("a picture of {pixels} pixels is larger than the {max} that are scaled", max = SOURCE_PIXELS_MAX)]
+    #[error("a picture of {pixels} pixels is too large to scale; the limit is {max}", max = SOURCE_PIXELS_MAX)]
     TooLarge { pixels: u64 },
     #[error("the blob is no jpeg, png, gif or webp picture, or is damaged: {0}")]
     Unreadable(String),
@@ -72,7 +72,7 @@ impl Wanted {
         let mode = match argument(uri, "mode").as_deref() {
             None | Some("" | "fit") => Mode::Fit,
             Some("fill") => Mode::Fill,
-            Some(other) => return Err(PictureError::Argument(format!("{other:?} is no mode: fit or fill"))),
+            Some(other) => return Err(PictureError::Argument(format!("{other:?} is not a mode: use fit or fill"))),
         };
         Ok(Some(Self { width, height, mode }).filter(|wanted| wanted.width > 0 || wanted.height > 0))
     }
@@ -135,7 +135,7 @@ impl Pictures {
 fn scale(bytes: &[u8], wanted: Wanted) -> Result<(Option<Bytes>, &'static str), PictureError> {
     let unreadable = |error: &dyn std::fmt::Display| PictureError::Unreadable(error.to_string());
     let mut reader = ImageReader::new(Cursor::new(bytes)).with_guessed_format().map_err(|error| unreadable(&error))?;
-    let format = reader.format().ok_or_else(|| PictureError::Unreadable("its first bytes are of none".to_owned()))?;
+    let format = reader.format().ok_or_else(|| PictureError::Unreadable("unknown format".to_owned()))?;
     let mut limits = Limits::default();
     limits.max_alloc = Some(DECODE_BYTES_MAX);
     reader.limits(limits);

@@ -1,6 +1,6 @@
 //! Status of nodes, volumes and the cluster, and the operations that are not implemented yet.
 //!
-//! Field names are those that existing clients of such blob stores read.
+//! The field names are those that clients of other fid-based blob stores expect.
 
 use std::collections::BTreeMap;
 

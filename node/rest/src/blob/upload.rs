@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt, TryStreamExt};
 use meridian_object::{ByteStream, StreamError};
 
-/// Maximum size of a form beyond its file, in bytes.
+/// Maximum size of a form, not counting its file, in bytes.
 const FORM_OVERHEAD_MAX: u64 = 64 << 10;
 /// Media types that clients send by default; they are treated as none.
 const NO_TYPES: [&str; 2] = ["application/octet-stream", "application/x-www-form-urlencoded"];
@@ -58,7 +58,7 @@ impl Upload {
             return Self::of_form(multer::Multipart::new(stream, boundary), url_name, length, content_md5).await;
         }
         if essence.starts_with("multipart/") {
-            let reason = format!("{essence} is not taken: send multipart/form-data, or the bytes themselves");
+            let reason = format!("{essence} is not supported: send multipart/form-data, or the bytes themselves");
             return Err(refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason));
         }
         if length.is_some_and(|length| length > size_max) {
@@ -110,12 +110,12 @@ fn known_type(content_type: &str) -> String {
 
 fn text(headers: &HeaderMap, name: header::HeaderName) -> Result<Option<&str>, Refused> {
     let value = headers.get(&name).map(|value| value.to_str()).transpose();
-    value.map_err(|_| refused(StatusCode::BAD_REQUEST, format!("the header {name} is no text")))
+    value.map_err(|_| refused(StatusCode::BAD_REQUEST, format!("the header {name} is not valid text")))
 }
 
 fn length(headers: &HeaderMap) -> Result<Option<u64>, Refused> {
     let length = text(headers, header::CONTENT_LENGTH)?.map(str::parse).transpose();
-    length.map_err(|_| refused(StatusCode::BAD_REQUEST, "Content-Length is no number"))
+    length.map_err(|_| refused(StatusCode::BAD_REQUEST, "Content-Length is not a number"))
 }
 
 fn content_md5(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Refused> {

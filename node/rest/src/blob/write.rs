@@ -38,7 +38,7 @@ pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> R
     };
     let encoding = parts.headers.get(header::CONTENT_ENCODING);
     if encoding.is_some_and(|encoding| encoding.as_bytes() != b"identity") {
-        let reason = "an encoded body is not taken: send the bytes as they shall be read";
+        let reason = "Content-Encoding is not supported: send the bytes unencoded";
         return refuse(uri, StatusCode::UNSUPPORTED_MEDIA_TYPE, reason);
     }
     let upload = match Upload::take(&parts, body, blob.file_name(), BLOB_SIZE_MAX as u64).await {
@@ -47,7 +47,7 @@ pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> R
     };
     let Upload { name, content_type, body, length, size_max, content_md5, is_form } = upload;
     if is_form && authority.sha256.is_some() {
-        let reason = "a form is sent as UNSIGNED-PAYLOAD, or with a token: it is not kept as it was signed";
+        let reason = "send a form as UNSIGNED-PAYLOAD, or with a token: the hash of a form can't be verified";
         return refuse(uri, StatusCode::BAD_REQUEST, reason);
     }
     let put = PutBlob {
@@ -107,7 +107,7 @@ pub(crate) fn ttl(uri: &Uri) -> Result<Option<u64>, String> {
 pub(super) fn ttl_ms(text: &str) -> Result<u64, String> {
     const MINUTE_MS: u64 = 60_000;
     const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
-    let refused = || format!("{text:?} is no ttl: write a number and s, m, h, d, w, M or y, such as 3d");
+    let refused = || format!("{text:?} is not a valid ttl: write a number and s, m, h, d, w, M or y, such as 3d");
     let digits = text.trim_end_matches(|unit: char| unit.is_ascii_alphabetic());
     let unit_ms = match &text[digits.len()..] {
         "s" => 1000,

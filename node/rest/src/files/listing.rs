@@ -167,6 +167,6 @@ mod tests {
         for (pattern, name) in [("*.jpg", "a.png"), ("a?c", "ac"), ("", "a"), ("a", ""), ("*b", "abc"), ("a", "ab")] {
             assert!(!matches(pattern, name), "{pattern} {name}");
         }
-        assert!(!matches(&"*a".repeat(50), &"a".repeat(1000).replace("aa", "ab")), "it ends soon");
+        assert!(!matches(&"*a".repeat(50), &"a".repeat(1000).replace("aa", "ab")), "must not backtrack exponentially");
     }
 }

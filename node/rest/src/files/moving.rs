@@ -46,7 +46,7 @@ pub(super) async fn transfer(
             transfer_directory(objects, &from, &to, is_move).await?
         }
         (FilePath::Directory(_), FilePath::File(_)) => {
-            return Err(invalid("path", "a directory goes to a directory: end the path with a slash"));
+            return Err(invalid("path", "the destination must be a directory: end the path with a slash"));
         }
         (FilePath::Root, _) | (_, FilePath::Root) => return Err(invalid("path", "it names no bucket")),
     };
@@ -97,7 +97,7 @@ async fn transfer_directory(
     is_move: bool,
 ) -> Result<usize, ObjectError> {
     if from.bucket == to.bucket && to.prefix.starts_with(&from.prefix) {
-        return Err(invalid("path", "a directory can't go into itself"));
+        return Err(invalid("path", "a directory can't be moved or copied into itself"));
     }
     let (mut count, mut after) = (0, None);
     loop {

@@ -34,7 +34,7 @@ impl FilePath {
     /// # Errors
     /// A description of what is wrong with the path.
     pub(super) fn parse(path: &str) -> Result<Self, String> {
-        let decoded = percent_decoded(path).ok_or_else(|| "the path is no percent-encoded UTF-8".to_owned())?;
+        let decoded = percent_decoded(path).ok_or_else(|| "the path is not percent-encoded UTF-8".to_owned())?;
         Self::of_text(&decoded)
     }
 

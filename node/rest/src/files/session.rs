@@ -14,7 +14,7 @@ use super::responses::refuse_object;
 
 const TOKEN_HEADER: &str = "x-meridian-token";
 
-/// Carries out an authenticated request in its session. `request` gets the objects that record what it reads and
+/// Carries out an authenticated request in its session. `request` gets an `Objects` handle that records its reads and
 /// writes.
 pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>>(
     objects: &Objects,

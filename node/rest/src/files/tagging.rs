@@ -43,7 +43,7 @@ pub(super) async fn put(
 ) -> Result<Response, ObjectError> {
     let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if content_type.is_none_or(|value| value.split(';').next() != Some("application/json")) {
-        return Err(refused("UnsupportedMediaType", "tags come as application/json: {\"name\": \"value\"}"));
+        return Err(refused("UnsupportedMediaType", "send tags as application/json: {\"name\": \"value\"}"));
     }
     let Ok(body) = Limited::new(body, BODY_SIZE_MAX).collect().await else {
         return Err(refused("TooLarge", "tags have at most 64 KiB"));
@@ -78,7 +78,7 @@ fn checked(tags: Map<String, Value>) -> Result<Vec<(String, String)>, ObjectErro
             "tagging",
             format!("a name has 1 to {NAME_LENGTH_MAX} characters, a value {VALUE_LENGTH_MAX} at most"),
         )),
-        value => Err(invalid("tagging", format!("{value} is no text"))),
+        value => Err(invalid("tagging", format!("{value} is not a string"))),
     };
     tags.into_iter().map(tag).collect()
 }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     fn check(tags: Value) -> bool {
-        let Value::Object(tags) = tags else { panic!("an object") };
+        let Value::Object(tags) = tags else { panic!("expected a JSON object") };
         checked(tags).is_ok()
     }
 

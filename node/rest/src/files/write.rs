@@ -1,4 +1,4 @@
-//! Writing a file: replacing it, appending to it, or copying or moving another one to it.
+//! Writing a file: replacing it, appending to it, or copying or moving another file to its path.
 //!
 //! Invariants: a write creates one version of one object atomically, as in S3; an append fails if the file changes
 //! between its read and its write.
@@ -52,7 +52,7 @@ pub(super) async fn write(
     if upload.is_form && authority.sha256.is_some() {
         return Err(invalid(
             "x-amz-content-sha256",
-            "a form is sent as UNSIGNED-PAYLOAD: it is not kept as it was signed",
+            "send a form as UNSIGNED-PAYLOAD: the hash of a form can't be verified",
         ));
     }
     let file = match path {
@@ -130,7 +130,7 @@ async fn appended(
     preconditions: Preconditions,
 ) -> Result<PutRequest, ObjectError> {
     if put.content_md5.is_some() {
-        return Err(invalid("Content-MD5", "it is of a whole file: it can't be checked when bytes are appended"));
+        return Err(invalid("Content-MD5", "it covers the whole file, so it can't be checked for an append"));
     }
     let request = GetRequest {
         bucket: file.bucket,

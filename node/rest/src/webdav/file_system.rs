@@ -70,9 +70,9 @@ impl DavFiles {
         Self { client, buffer, cache, kept: None }
     }
 
-    /// Prepares a MOVE or a COPY. The library deletes the destination first, which must be prevented in two cases. A
-    /// file is replaced in one step. A directory whose MOVE was interrupted holds the only copies of the files that
-    /// were moved.
+    /// Prepares a MOVE or a COPY. The library deletes the destination first, which must be prevented in two cases.
+    /// First, a file must be replaced atomically. Second, after an interrupted MOVE of a directory, the destination
+    /// holds the only copies of the files that were already moved.
     ///
     /// # Errors
     /// `IsRemote` for another bucket: the client copies the files itself.
@@ -126,7 +126,7 @@ impl DavFiles {
     }
 
     /// # Errors
-    /// `NotFound`, which the library reports as a conflict, unless the directory of a new file exists.
+    /// `NotFound` if the parent directory does not exist. The library reports this as a conflict.
     async fn check_parent(&self, tree: &FileTree, path: &str) -> FsResult<()> {
         let Some((parent, _)) = path.rsplit_once('/') else { return Ok(()) };
         let parent = tree.find(parent).await.map_err(error_of)?;
@@ -186,7 +186,8 @@ impl DavFiles {
     }
 }
 
-/// The memory that a file reserves at once. Clients may be slow, and share the memory with all others.
+/// The memory that a file reserves at once. It is kept small, because all clients share the buffer and a slow client
+/// holds its share for long.
 fn part_size(options: &OpenOptions) -> u64 {
     match options.size.filter(|_| options.truncate) {
         Some(size) if size <= PART_SIZE => size.max(PART_SIZE_MIN),

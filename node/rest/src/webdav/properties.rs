@@ -28,8 +28,8 @@ impl Property {
 #[derive(Clone)]
 pub(super) struct Properties(pub FileTree);
 
-/// The document of a file. Its suffix distinguishes it from the directory that holds the documents of the files below
-/// it.
+/// The name of the object that stores the properties of `path`. If `path` is a directory, the suffix keeps this object
+/// apart from the directory that holds the properties of its files.
 fn document(path: &str) -> String {
     format!("{path}.properties")
 }

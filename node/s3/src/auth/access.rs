@@ -1,6 +1,7 @@
 //! Authorises a request. `authentication` has verified its signature.
 //!
-//! Invariants: a document is read only after the signature is verified, or when anonymous clients may send it.
+//! Invariants: a request's XML document is read only after the signature is verified, or when anonymous clients may
+//! send it.
 
 use futures::FutureExt;
 use http::request::Parts;

@@ -1,9 +1,9 @@
 //! Reports whether a user may perform an action, and which statements of which policies apply. Administrators use this
 //! to find the reason for a refusal.
 //!
-//! The guard decides, as for a request over TLS without headers that conditions could test. Its reasons are not
-//! recorded during the decision, because that would slow down every request. Instead, all policies are searched
-//! afterwards for statements that apply.
+//! `Guard` makes the decision, as it would for a request over TLS that has no headers. Its reasons are not recorded
+//! during the decision, because that would slow down every request. Instead, all policies are searched afterwards for
+//! statements that apply.
 
 use http::{HeaderMap, Uri};
 use meridian_http_listener::TlsVersion;
@@ -98,7 +98,8 @@ impl AccessCheck {
         let allowed = match self.guard.check(request, path, &context).await {
             Ok(_) => true,
             Err(refusal) if *refusal.code() == S3ErrorCode::AccessDenied => false,
-            Err(refusal) if *refusal.code() == S3ErrorCode::MethodNotAllowed => false, // another account's bucket policy
+            // This is the error for the bucket policy of another account.
+            Err(refusal) if *refusal.code() == S3ErrorCode::MethodNotAllowed => false,
             Err(refusal) => return Err(invalid("bucket", refusal.message().unwrap_or_default())),
         };
         let caller = self.guard.caller(principal.as_ref()).map_err(|_| unreadable("a policy of the user"))?;

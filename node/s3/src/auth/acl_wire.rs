@@ -48,7 +48,7 @@ impl<'a> AclRequest<'a> {
         requested
     }
 
-    /// The requested list; `None` if the request has no access settings.
+    /// The requested ACL; `None` if the request has no access settings.
     ///
     /// # Errors
     /// `InvalidArgument`, `InvalidRequest`, `UnresolvableGrantByEmailAddress`, `MalformedACLError`.
@@ -155,7 +155,7 @@ fn malformed(reason: &str) -> S3Error {
     )
 }
 
-/// A list for the wire, with the display names of accounts that still exist.
+/// Converts an ACL to the wire format, with the display names of accounts that still exist.
 pub(crate) fn grants(objects: &Objects, acl: &Acl) -> Vec<dto::Grant> {
     let grant = |grant: &Grant| {
         let grantee = match &grant.grantee {
@@ -208,7 +208,7 @@ fn display_name(objects: &Objects, id: &str) -> String {
     identity.map_or_else(|| id.to_owned(), |identity| identity.display_name.clone())
 }
 
-/// Checks whether a bucket accepts this list.
+/// Checks whether a bucket accepts this ACL.
 ///
 /// # Errors
 /// `AccessControlListNotSupported` where ownership is enforced, `AccessDenied` for a public list that is blocked.
@@ -226,7 +226,8 @@ pub(crate) fn acls_off() -> S3Error {
     error_with_status("AccessControlListNotSupported", StatusCode::BAD_REQUEST, "The bucket does not allow ACLs")
 }
 
-/// Owner and list of a new object, as stored in its attributes: empty for a private one of the bucket's owner.
+/// The owner and the ACL of a new object, as stored in its attributes. The owner is `None` if it is the bucket's owner,
+/// and the ACL is `None` if it is private.
 ///
 /// # Errors
 /// Those of `resolve` and `check_acl`.

@@ -14,8 +14,8 @@ pub(crate) struct Rule {
     pub need: Need,
 }
 
-/// The rule of an operation; `versioned`: the request names a version. `None` for operations without an action in
-/// policies, and those without a bucket.
+/// The rule of an operation. `versioned` is true if the request names a version. Returns `None` for operations that
+/// have no policy action or no bucket.
 pub(crate) fn rule_of(operation: Op, versioned: bool) -> Option<Rule> {
     let read = Need::Bucket(Permission::Read);
     let write = Need::Bucket(Permission::Write);

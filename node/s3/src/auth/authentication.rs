@@ -128,7 +128,7 @@ impl<'r> Signature<'r> {
     }
 }
 
-/// S3's message for an invalid signature.
+/// The S3 error for a failed signature check.
 fn refused(failure: &VerifyError, parts: &Parts) -> S3Error {
     let is_v2 = |in_query| scheme_of(&parts.headers, &parts.uri) == Some((SCHEME_V2, in_query));
     match failure {
@@ -145,7 +145,7 @@ fn refused(failure: &VerifyError, parts: &Parts) -> S3Error {
             error(S3ErrorCode::AccessDenied, "AWS authentication requires a valid Date or x-amz-date header")
         }
         VerifyError::Payload if parts.headers.contains_key(PAYLOAD_HEADER) => {
-            invalid_argument(PAYLOAD_HEADER, "must be there once, with a value of those that are taken")
+            invalid_argument(PAYLOAD_HEADER, "must appear once and have a supported value")
         }
         VerifyError::Payload => invalid_request("Missing required header for this request: x-amz-content-sha256"),
         VerifyError::Malformed if is_v2(false) => {

@@ -25,7 +25,8 @@ pub trait CredentialsProvider: Send + Sync + 'static {
         None
     }
 
-    /// The sender of a session's request. `auth::session_principal` checks whether its source still exists.
+    /// The sender of a session's request. `auth::session_principal` checks whether the long-lived key that created the
+    /// session still exists.
     ///
     /// # Errors
     /// `SessionError`; `Invalid` where there are no sessions.

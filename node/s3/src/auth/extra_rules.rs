@@ -9,11 +9,12 @@ use crate::auth::actions::Rule;
 use crate::protocol::document_xml::tags_in;
 use crate::protocol::operation::Operation;
 
-/// The root of a bucket creation's document.
+/// The root element of the CreateBucket request body.
 pub(crate) const BUCKET_CREATION: &str = "CreateBucketConfiguration";
 
-/// Further actions that a write needs because of its headers. They are required of the users of an account, whose
-/// policies name actions one by one, but not of accounts or of callers that a bucket's policy or ACL allows to write.
+/// Further actions that a write needs because of its headers. The users of an account need these actions, because their
+/// policies list actions one by one. Accounts themselves do not need them, nor do callers that a bucket's policy or ACL
+/// allows to write.
 pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec<Rule> {
     if !matches!(
         operation,
@@ -31,7 +32,7 @@ pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec
     ]
     .into_iter()
     .filter(|(header, _)| match *header {
-        // This header selects the source of the tags, but sets none.
+        // Match the exact name: `x-amz-tagging-directive` selects the source of the tags, but sets none.
         "x-amz-tagging" => headers.contains_key("x-amz-tagging"),
         header => has(header),
     })

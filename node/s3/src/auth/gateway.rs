@@ -37,7 +37,7 @@ impl Gateway {
         Self { objects, durable_everywhere, sse }
     }
 
-    /// The same gateway for one request, whose trace records what it reads and writes.
+    /// A copy of the gateway that records its reads and writes in the trace of one request.
     pub fn for_request(&self, context: &RequestContext) -> Self {
         let durable_everywhere = self.durable_everywhere.clone();
         Self { objects: self.objects.traced(&context.trace()), durable_everywhere, sse: self.sse }

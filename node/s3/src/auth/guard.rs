@@ -1,4 +1,4 @@
-//! Decides on a request: which bucket and object it needs, and whether its caller has the permission.
+//! Authorises a request: finds the bucket and object that it accesses, and checks the caller's permissions.
 //!
 //! Invariants: a caller who may not list a bucket learns nothing about its content, so a missing object is denied like
 //! an existing one; a policy that can't be read allows nothing.
@@ -39,11 +39,11 @@ use crate::protocol::principal::Principal;
 use crate::protocol::version_ids::plain_read;
 use crate::protocol::wire_values::{bucket_name, object_key, rename_source};
 
-/// Bytes of documents whose parsed policies are cached; the cache is cleared when it is full.
+/// Size limit of the cache of parsed policies, in bytes. The cache is cleared when it is full.
 const POLICIES_SIZE_MAX: usize = 4 << 20;
 /// Memory of a cached policy in addition to its document.
 const POLICY_SIZE_MIN: usize = 512;
-/// Condition keys for the tags of an existing object, in lower case.
+/// Prefix of the condition keys for the tags of an existing object, in lower case.
 const EXISTING_TAG: &str = "s3:existingobjecttag/";
 
 /// Requests that a governance retention be bypassed, which needs a permission of its own.
@@ -53,7 +53,7 @@ pub(crate) const MOVE_HEADER: &str = "x-meridian-move";
 const LIST_RULE: Rule = Rule { action: "s3:ListBucket", need: Need::Bucket(Permission::Read) };
 const BYPASS_RULE: Rule = Rule { action: "s3:BypassGovernanceRetention", need: Need::Owner };
 
-/// A bucket's name (none for a policy of a user) and the document.
+/// The cache key of a policy: the bucket's name (empty for a user's policy) and the policy text.
 type PolicyId = (String, Arc<str>);
 
 /// Proof that the guard has authorised an operation. Only the guard creates it.
@@ -72,7 +72,7 @@ impl Authorized {
     }
 }
 
-/// Decides on requests. Clones share the parsed policies.
+/// Authorises requests. Clones share the parsed policies.
 #[derive(Clone)]
 pub(crate) struct Guard {
     objects: Objects,
@@ -108,7 +108,7 @@ impl Guard {
         Self { objects, policies: Arc::default() }
     }
 
-    /// The same guard for one request, whose trace records what the decision reads.
+    /// A copy of the guard that records its reads in the trace of one request.
     pub fn for_request(&self, context: &RequestContext) -> Self {
         Self { objects: self.objects.traced(&context.trace()), policies: Arc::clone(&self.policies) }
     }
@@ -117,8 +117,8 @@ impl Guard {
         self.objects.now_unix_ms()
     }
 
-    /// Waits until this datacenter has the writes, catalog included, that the client has seen elsewhere: before the
-    /// request is authorised.
+    /// Waits until this datacenter has the writes that the client has seen elsewhere, including changes of the catalog.
+    /// Runs before the request is authorised.
     ///
     /// # Errors
     /// `InvalidArgument` for an invalid token, `ServiceUnavailable` if the writes do not arrive within the limit.
@@ -279,7 +279,7 @@ impl Guard {
     ) -> S3Result<()> {
         let (arn, decrypts) = (format!("{}/{key}", bucket_arn(row)), decrypts(request));
         let is_allowed = self.may_use_object(caller, rule, row, (key, version), keys, access, decrypts).await?;
-        // An account without policies may use all of its keys.
+        // An account without policies may use all of its KMS keys.
         let uses_keys = !caller.user().is_some_and(|user| user.is_account() && !has_policies(user));
         let begun = match continues_upload(request.operation) && (!is_allowed || uses_keys) {
             true => self.begun(request, row, key).boxed().await,
@@ -421,8 +421,8 @@ impl Guard {
         }
     }
 
-    /// Access logs are written as objects into the target, so the caller needs the permission to write there. Documents
-    /// that the operation refuses anyway pass this check.
+    /// Access logs are written as objects into the target, so the caller needs the permission to write there. An
+    /// invalid target passes this check, because the operation itself refuses it later.
     async fn check_log_target(
         &self,
         request: PolicyRequest<'_>,
@@ -552,7 +552,7 @@ impl Guard {
             return Ok(Arc::clone(found));
         }
         let policy = Policy::parse(text, kind).map_err(|failure| {
-            tracing::error!(%failure, "a policy at rest can't be read, and so allows nothing");
+            tracing::error!(%failure, "a stored policy can't be read, and so allows nothing");
             access_denied()
         })?;
         let policy = Arc::new(policy);
@@ -621,7 +621,7 @@ fn is_charged(request: PolicyRequest<'_>, caller: Caller<'_>, row: &BucketRow) -
     if caller.user().is_some() && agrees_to_pay(request) { Ok(true) } else { Err(access_denied()) }
 }
 
-/// The condition keys of a request that names a version outside of its query.
+/// Adds `s3:VersionId` for a version that is not named in the query, but in a copy source or a DeleteObjects body.
 fn with_version(keys: &Context, version: Option<&str>) -> Context {
     let mut keys = keys.clone();
     if let Some(version) = version {

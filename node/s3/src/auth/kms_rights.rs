@@ -1,8 +1,9 @@
 //! Permissions for the keys of SSE-KMS objects: a caller needs `kms:GenerateDataKey` to write such an object, and
 //! `kms:Decrypt` to read it or to continue its upload. Both are needed in addition to the permission for the object.
 //!
-//! Keys have no policies of their own, so the caller's policies decide, on `arn:aws:kms:REGION:ACCOUNT:key/NAME`, where
-//! the account is the bucket's. Invariants: a key has one ARN here, whichever name a client uses.
+//! Keys have no policies of their own, so the caller's policies decide. The resource is
+//! `arn:aws:kms:REGION:ACCOUNT:key/NAME`, where `ACCOUNT` is the bucket's owner. Invariants: a key has one ARN here,
+//! whichever name a client uses.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingKMSEncryption.html>
 

@@ -1,8 +1,9 @@
-//! The actions and condition keys that a bucket's policy may name: those of S3, each with a resource of its kind in the
-//! statement. A misspelt condition key would allow everyone or no one. Other policies may name actions that this store
-//! does not have, but no misspelt S3 actions.
+//! Validates the actions and condition keys of policies. A bucket policy may name only S3 actions, and each action
+//! needs a matching resource (bucket or object) in its statement. Unknown S3 condition keys are refused, because a
+//! misspelt key would allow everyone or no one. Other policies may name actions that this store does not have, but no
+//! misspelt S3 actions.
 //!
-//! Policies are checked when they are put. Stored policies stay in force.
+//! Policies are checked only when they are put. Policies that are already stored stay in force.
 //!
 //! Source: <https://docs.aws.amazon.com/service-authorization/latest/reference/list_amazons3.html>
 

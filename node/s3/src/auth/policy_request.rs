@@ -29,7 +29,7 @@ use crate::protocol::wire_values::url_decode;
 /// When a session's token was issued; policies use it to reject older sessions.
 pub(crate) const TOKEN_ISSUE_TIME: &str = "aws:TokenIssueTime";
 
-/// The root of a TagResource's document.
+/// The root element of the TagResource request body.
 pub(crate) const RESOURCE_TAGS: &str = "TagResourceRequest";
 
 /// A request, as input for the evaluation of policies.
@@ -117,7 +117,7 @@ impl<'a> PolicyRequest<'a> {
             (true, _) => ("Account", "root".to_owned()),
             (false, None) if identity.path.is_empty() => ("User", format!("user/{}", identity.name)),
             (false, None) => ("User", format!("user{}{}", identity.path, identity.name)),
-            // The role and not its session (IAM).
+            // As in IAM, the ARN names the role, not its session.
             (false, Some(_)) => ("AssumedRole", format!("role{}{}", identity.path, identity.name)),
         };
         context.add("aws:PrincipalType", kind);
@@ -125,7 +125,7 @@ impl<'a> PolicyRequest<'a> {
             context.add("aws:username", identity.name.clone());
         }
         for (key, value) in &identity.tags {
-            // A session stores the issue time among its tags; tags of clients can't have this prefix.
+            // A session stores the issue time among its tags; clients can't set tags that begin with `aws:`.
             let name = if key == TOKEN_ISSUE_TIME { key.clone() } else { format!("aws:PrincipalTag/{key}") };
             context.add(&name, value.clone());
         }
@@ -217,7 +217,7 @@ fn copy_source(header: &str) -> String {
     source.strip_prefix('/').map(str::to_owned).unwrap_or(source)
 }
 
-/// The names that an UntagResource gives, each in a parameter of its own.
+/// The tag keys that an UntagResource request removes. Each is in its own `tagKeys` parameter.
 pub(crate) fn removed_names(uri: &Uri) -> Vec<String> {
     let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
     pairs.filter(|(name, _)| *name == "tagKeys").filter_map(|(_, value)| url_decode(value)).collect()

@@ -22,8 +22,8 @@ const SIGNING: [&str; 7] = [
     "x-amz-signature",
     "x-amz-signedheaders",
 ];
-/// The URL is signed before there is a body, and some libraries sign the checksum of an empty one. S3 ignores these
-/// parameters.
+/// Prefix of checksum parameters, which S3 ignores. A URL is signed before its body exists, and some libraries sign the
+/// checksum of an empty body.
 const CHECKSUMS: &str = "x-amz-checksum-";
 /// Headers without S3's prefix that change the effect of a request. `Expires` is not among them: in a URL it has
 /// another meaning.
@@ -53,7 +53,7 @@ pub(crate) fn take_query_headers(parts: &mut Parts, is_signed: impl Fn(&str) -> 
         let Some(name) = url_decode(name).map(|name| name.to_ascii_lowercase()).filter(|name| is_header(name)) else {
             continue;
         };
-        let odd = || invalid_argument(&name, "is no value of a header");
+        let odd = || invalid_argument(&name, "is not a valid header value");
         let value = url_decode(value).and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
         let (value, header) = (value.ok_or_else(odd)?, HeaderName::try_from(&name).map_err(|_| odd())?);
         let counts = !parts.headers.contains_key(&header) || !is_signed(&name);

@@ -54,6 +54,6 @@ pub(crate) fn object_acl(row: &BucketRow, attributes: &Attributes) -> S3Result<(
 }
 
 fn unreadable(failure: &str) -> s3s::S3Error {
-    tracing::error!(failure, "an access control list at rest can't be read");
+    tracing::error!(failure, "a stored access control list can't be read");
     error(S3ErrorCode::InternalError, "We encountered an internal error. Please try again.")
 }

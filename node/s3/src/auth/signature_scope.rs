@@ -91,7 +91,8 @@ fn check_payload(parts: &Parts) -> S3Result<()> {
         return Ok(());
     }
     let words = "x-amz-content-sha256 must be UNSIGNED-PAYLOAD, STREAMING-UNSIGNED-PAYLOAD-TRAILER, \
-                 STREAMING-AWS4-HMAC-SHA256-PAYLOAD, STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid sha256 value.";
+                 STREAMING-AWS4-HMAC-SHA256-PAYLOAD, STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid \
+                 sha256 value.";
     Err(invalid_value(PAYLOAD_HEADER, text, words))
 }
 

@@ -1,8 +1,8 @@
 //! Condition keys of an upload, from the headers of the request that began it.
 //!
-//! The requests for its parts and its completion do not have these headers. A policy that requires every object to be
-//! encrypted, or to belong to the bucket's owner, would prevent all uploads in parts if it were evaluated with the
-//! headers of these requests alone.
+//! UploadPart and CompleteMultipartUpload do not repeat these headers. A policy may require that every object is
+//! encrypted, or belongs to the bucket's owner. Without the original headers, such a policy would deny all multipart
+//! uploads.
 
 use meridian_object::{Attributes, EncryptionMethod};
 use meridian_policy::{Acl, CannedAcl, Context};

@@ -1,8 +1,9 @@
 //! Server access logs: a line for each request of a bucket with logging, written as objects into the configured target
 //! bucket.
 //!
-//! Lines wait in memory, by their source bucket, and are written every `interval`, earlier when there are many lines,
-//! and when the port closes. The target bucket is looked up when they are written. `access_log_lines` formats them.
+//! Lines are buffered in memory per source bucket. They are written every `interval`, when a bucket's buffer grows
+//! large, and when the port closes. The target bucket is looked up when they are written. `access_log_lines` formats
+//! them.
 //!
 //! Invariants: no request waits for its line; lines take at most `LINES_SIZE_MAX` bytes of memory, further ones are
 //! dropped and counted in the log; a process that is killed loses the lines that are not yet written (S3 delivers on a
@@ -105,7 +106,7 @@ impl BucketLogs {
     async fn write_all(&self, objects: &Objects) {
         let Waiting { lines, dropped, .. } = std::mem::take(&mut *self.waiting.lock());
         if dropped > 0 {
-            tracing::warn!(dropped, "lines of buckets' access logs were dropped: too many waited");
+            tracing::warn!(dropped, "lines of buckets' access logs were dropped: the buffer was full");
         }
         for (bucket, lines) in lines {
             match self.write(objects, &bucket, &lines).await {
@@ -113,7 +114,7 @@ impl BucketLogs {
                 Err(
                     failure @ (ObjectError::Busy(_) | ObjectError::Unavailable { .. } | ObjectError::BucketFrozen(_)),
                 ) => {
-                    tracing::debug!(%failure, %bucket, "a bucket's access log waits");
+                    tracing::debug!(%failure, %bucket, "writing a bucket's access log will be retried");
                     self.put_back(bucket, lines);
                 }
                 Err(failure) => {

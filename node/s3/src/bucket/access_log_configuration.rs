@@ -92,7 +92,8 @@ fn partition_date_source(enabled: &dto::LoggingEnabled) -> Option<&str> {
     Some(partitioned.partition_date_source.as_ref().map_or("DeliveryTime", |source| source.as_str()))
 }
 
-/// `PREFIX2015-08-30-12-36-00-ID`, or below account, region, bucket and day if the configuration requires it.
+/// The key of a log object: `PREFIX2015-08-30-12-36-00-ID`. With a partitioned prefix,
+/// `ACCOUNT/REGION/BUCKET/YYYY/MM/DD/` follows `PREFIX`.
 pub(super) fn key_of_log(
     enabled: &dto::LoggingEnabled,
     row: &BucketRow,

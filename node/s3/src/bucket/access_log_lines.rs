@@ -1,4 +1,5 @@
-//! One line: the fields of S3's server access logs, with a dash for unknown values.
+//! Formats one line of a bucket's access log. It has the fields of S3's server access logs, with a dash for unknown
+//! values.
 //!
 //! ```text
 //! owner bucket [time] address requester request-id operation key "request" status error sent size total-ms first-ms

@@ -1,4 +1,4 @@
-//! GetBucketAcl, PutBucketAcl, and the access of new buckets.
+//! GetBucketAcl, PutBucketAcl, and the ACL and object ownership of new buckets.
 
 use meridian_object::{BucketSettings, DocumentKind, SettingChange};
 use meridian_policy::{Acl, Ownership};

@@ -25,7 +25,7 @@ use crate::protocol::wire_values::{bucket_name, event_time, open_token, token};
 const RESERVED_PREFIXES: [&str; 3] = ["xn--", "sthree-", "amzn-s3-demo-"];
 const RESERVED_SUFFIXES: [&str; 5] = ["-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3"];
 
-/// No label of a name begins or ends with a dash, because such a bucket could have no host name of its own.
+/// Refuses reserved names, and names with a dash next to a dot, which are not valid in a host name.
 ///
 /// # Errors
 /// `InvalidBucketName`.
@@ -38,9 +38,9 @@ fn check_new_name(name: &str) -> S3Result<()> {
     Ok(())
 }
 
-/// A bucket's home, at its creation: the name of a datacenter.
+/// Sets the home of a new bucket. The value is the name of a datacenter.
 const HOME_HEADER: &str = "x-meridian-home";
-/// A bucket's own replica code, at its creation.
+/// Sets the replica code of a new bucket.
 const REPLICATION_HEADER: &str = "x-meridian-replication";
 
 /// Requests the usage of a bucket in the headers of HeadBucket.
@@ -182,10 +182,10 @@ impl Gateway {
     }
 }
 
-/// `x-meridian-replication: 110`, as the bucket's own code.
+/// Parses the replica code of a new bucket from a header such as `x-meridian-replication: 110`.
 ///
 /// # Errors
-/// `InvalidArgument` that names what is missing (code-fits-machines).
+/// `InvalidArgument` if the cluster is too small for the code; the message names what is missing (code-fits-machines).
 fn replica_code(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<ReplicaCode>> {
     let Some(value) = headers.get(REPLICATION_HEADER) else { return Ok(None) };
     let code = value.to_str().ok().and_then(|text| text.parse().ok());
@@ -204,8 +204,9 @@ fn requested_home(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Dat
     objects.home_named(name).map_err(|failure| object_error(failure, None))
 }
 
-/// The bucket exists in every region, so the name is only returned later. The valid names are the cluster's
-/// datacenters, AWS's regions, and the region that the client has signed this request for.
+/// Parses a location constraint. The bucket exists in every region, so the name has no effect: it is only stored and
+/// returned to clients. The valid names are the cluster's datacenters, AWS's regions, and the region that the client
+/// has signed this request for.
 ///
 /// # Errors
 /// `InvalidLocationConstraint` for any other.
@@ -225,7 +226,8 @@ fn region_named(objects: &Objects, headers: &HeaderMap, constraint: &str) -> S3R
         .ok_or_else(|| error(S3ErrorCode::InvalidLocationConstraint, "The specified location-constraint is not valid"))
 }
 
-/// S3's oldest region accepts a repeated creation of the caller's own bucket, and clients without a region sign for it.
+/// In us-east-1, S3 lets callers create a bucket again that they already own. Clients that have no region configured
+/// sign for us-east-1.
 fn is_signed_for_oldest_region(headers: &HeaderMap) -> bool {
     let authorization = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
     authorization.contains("/us-east-1/s3/")

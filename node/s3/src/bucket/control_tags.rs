@@ -1,8 +1,8 @@
 //! Bucket tags through the S3 Control API: `/v20180820/tags/ARN`. Terraform reads and writes the tags of a bucket
 //! there, and not through S3's own API.
 //!
-//! Clients put the account before the endpoint's host, like a bucket; these requests are recognised by the header that
-//! names the account. Nothing else of S3 Control is offered.
+//! Clients prepend the account id to the endpoint's host name, so it looks like a virtual-host bucket. These requests
+//! are therefore recognised by the header `x-amz-account-id`. Nothing else of S3 Control is offered.
 //!
 //! Invariants: the signature is verified and the permissions are checked before anything is read or written.
 //!
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(
             bucket("/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Ab", false),
             None,
-            "an object of a bucket of this name"
+            "without the account header, this path names an object of the bucket v20180820"
         );
         assert_eq!(bucket("/v20180820/accesspoint/a", true), None);
     }

@@ -1,5 +1,5 @@
-//! Responses to reads of configuration that no bucket can have yet: S3's response for a bucket or object on which it
-//! was never set. Clients and infrastructure tools read these settings at once and treat a 501 as a failure.
+//! Reads of configuration that is not supported yet. The response is the one that S3 gives if the configuration was
+//! never set. Clients and infrastructure tools read these settings routinely and treat a 501 as a failure.
 //!
 //! Invariants: every response requires that the bucket exists and that the request is authorised.
 
@@ -52,7 +52,7 @@ macro_rules! absent_deletes {
     ($($method:ident, $input:ident, $output:ident;)*) => {
         impl Gateway {
             $(
-                /// Configuration that never exists here.
+                /// Always fails, because this configuration never exists here.
                 pub(crate) async fn $method(
                     &self,
                     request: S3Request<dto::$input>,

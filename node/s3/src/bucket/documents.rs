@@ -1,8 +1,8 @@
 //! The documents of a bucket's configuration: CORS, tagging, lifecycle, encryption, replication, and those without an
 //! effect here (website, accelerate, request payment). All but encryption are stored as S3's XML.
 //!
-//! Invariants: a document is stored only if S3 would accept it; the response for an absent one is S3's default or S3's
-//! error for it.
+//! Invariants: a document is stored only if S3 would accept it; a read of an absent document returns the same default
+//! or error as in S3.
 
 use std::collections::HashSet;
 
@@ -151,7 +151,7 @@ fn kept<T: for<'xml> Deserialize<'xml>>(row: &BucketRow, kind: DocumentKind) -> 
     row.settings.document(kind).map(from_text).transpose()
 }
 
-/// 404s for which s3s has another status or no code.
+/// A 404 error whose code s3s does not know, or maps to another status.
 fn absent(code: &'static str, message: &'static str) -> S3Error {
     error_with_status(code, StatusCode::NOT_FOUND, message)
 }
@@ -223,7 +223,7 @@ pub(crate) fn checked_tagging(tagging: dto::Tagging) -> S3Result<dto::Tagging> {
     Ok(tagging)
 }
 
-/// S3's replication rules are accepted because every bucket is replicated anyway, to the datacenters of its code.
+/// S3's replication rules are accepted because every bucket is replicated anyway, as its replica code requires.
 fn checked_replication(
     row: &BucketRow,
     replication: dto::ReplicationConfiguration,
@@ -251,7 +251,7 @@ fn checked_replication(
             ));
         }
         if rule.filter.is_none() {
-            continue; // the old form of the document has neither of the following
+            continue; // the old form of the document needs no Priority or DeleteMarkerReplication
         }
         let newer = "must be specified for this version of Cross Region Replication configuration schema";
         let Some(priority) = rule.priority else { return Err(invalid_request(format!("Priority {newer}"))) };
@@ -310,8 +310,8 @@ mod tests {
 
     fn cors(method: &str, origin: &str) -> S3Result<dto::CORSConfiguration> {
         let text = format!(
-            "<CORSConfiguration><CORSRule><AllowedMethod>{method}</AllowedMethod><AllowedOrigin>{origin}</AllowedOrigin>\
-             </CORSRule></CORSConfiguration>"
+            "<CORSConfiguration><CORSRule><AllowedMethod>{method}</AllowedMethod>\
+             <AllowedOrigin>{origin}</AllowedOrigin></CORSRule></CORSConfiguration>"
         );
         checked_cors(from_text(&text)?)
     }

@@ -1,5 +1,5 @@
-//! Headers that a bucket adds to every response: its region, which clients also read from errors, and that the
-//! requester pays.
+//! Headers that a bucket adds to every response: its region, which clients also read from errors, and
+//! `x-amz-request-charged` if the requester pays.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_object::{BucketRow, Objects};
@@ -10,7 +10,7 @@ use crate::protocol::context::RequestContext;
 const REGION_HEADER: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 const CHARGED_HEADER: HeaderName = HeaderName::from_static("x-amz-request-charged");
 
-/// The region that was named when the bucket was created, else this one.
+/// The region that was named when the bucket was created, or else this datacenter's name.
 pub(crate) fn region_of(objects: &Objects, row: &BucketRow) -> String {
     row.settings.region.as_ref().unwrap_or_else(|| objects.region()).to_string()
 }

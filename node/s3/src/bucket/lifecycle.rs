@@ -1,7 +1,8 @@
-//! Lifecycle configurations: checked like in S3, with an id for each rule that has none.
+//! Lifecycle configurations: validated as in S3. A rule without an id gets a generated one.
 //!
 //! The minimum size of objects for a transition is not part of S3's document but a header. It is stored as a comment
-//! before the document, unless it has S3's default value. Clients wait until a response contains the value.
+//! before the document, unless it has S3's default value. It must be returned, because clients poll until a response
+//! contains the value that they have set.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLifecycleConfiguration.html>
 
@@ -141,7 +142,7 @@ fn check_rule(rule: &dto::LifecycleRule) -> S3Result<()> {
     check_transitions(rule)
 }
 
-/// Whether the filter names tags, and sizes.
+/// Validates a rule's filter. Returns whether it filters by tags, and whether it filters by size.
 fn check_filter(rule: &dto::LifecycleRule) -> S3Result<(bool, bool)> {
     let Some(filter) = &rule.filter else {
         return if rule.prefix.is_some() { Ok((false, false)) } else { Err(malformed_xml()) };
@@ -211,7 +212,8 @@ fn check_transitions(rule: &dto::LifecycleRule) -> S3Result<()> {
             (Some(days), None) if days < 0 => return Err(invalid("'Days' for Transition action must be nonnegative")),
             (Some(days), None) if days < INFREQUENT_DAYS_MIN && is_infrequent(class.as_str()) => {
                 return Err(invalid(&format!(
-                    "'Days' in Transition action must be greater than or equal to {INFREQUENT_DAYS_MIN} for storageClass '{}'",
+                    "'Days' in Transition action must be greater than or equal to {INFREQUENT_DAYS_MIN} for \
+                     storageClass '{}'",
                     class.as_str()
                 )));
             }
@@ -333,7 +335,8 @@ mod tests {
                 "<Filter><Prefix>a</Prefix></Filter>{ON}<Expiration><Date>2030-01-01T00:00:00.000Z</Date></Expiration>"
             ),
             format!(
-                "<Filter/>{ON}<NoncurrentVersionExpiration><NoncurrentDays>2</NoncurrentDays></NoncurrentVersionExpiration>"
+                "<Filter/>{ON}<NoncurrentVersionExpiration><NoncurrentDays>2</NoncurrentDays>\
+                 </NoncurrentVersionExpiration>"
             ),
             format!(
                 "<Filter><And><Prefix>a</Prefix><Tag><Key>k</Key><Value>v</Value></Tag>\

@@ -1,4 +1,4 @@
-//! S3's notification configuration over the event rules of a bucket.
+//! Maps S3's notification configuration to the event rules of a bucket.
 //!
 //! A webhook is configured in place of a queue: `arn:meridian:sqs::NAME:webhook`. S3's test message is not sent.
 //!

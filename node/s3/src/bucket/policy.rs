@@ -48,7 +48,7 @@ impl Gateway {
             let refused = error(S3ErrorCode::MalformedPolicy, "Invalid principal in policy");
             with_details(refused, [("Detail", &unknown)])
         })?;
-        let policy = parse(&stored)?; // ARNs can be longer
+        let policy = parse(&stored)?; // the stored form can be longer
         if access_block(&row)?.block_public_policy && policy.is_public() {
             return Err(access_denied());
         }
@@ -66,7 +66,7 @@ impl Gateway {
         Ok(S3Response::new(dto::DeleteBucketPolicyOutput::default()))
     }
 
-    /// Whether the policy is public and not blocked; access control lists are part of GetBucketAcl alone.
+    /// Whether the policy is public and not blocked; ACLs are not considered.
     pub(crate) async fn on_get_bucket_policy_status(
         &self,
         request: S3Request<dto::GetBucketPolicyStatusInput>,

@@ -17,7 +17,8 @@ pub(super) struct Call<'a> {
     pub objects: &'a Objects,
     pub form: Form,
     pub principal: &'a Principal,
-    /// The long-lived key that sessions made by this call end with; `None` in a session of an older version.
+    /// The caller's long-lived key. Sessions created by this call are valid only while that key is active. `None` if
+    /// the caller's session token is from an older release.
     pub source: Option<SourceKey>,
     pub caller: UserCaller,
     pub context: Context,
@@ -121,8 +122,8 @@ impl Call<'_> {
         own.ok_or_else(|| IamError::no_such("user", &identity.name))
     }
 
-    /// The rows that a caller can use by name: members of its account and itself. Administrators find every row, by
-    /// name or id.
+    /// Finds a row by name. A caller finds only itself and the members of its account. Administrators find every row,
+    /// by name or id.
     pub async fn find(&self, kind: MemberKind, name: &str) -> Result<Option<UserRow>, IamError> {
         let mut rows = self.objects.all_members().await?;
         rows.retain(|row| row.profile.kind == kind && reaches(&self.caller, row));
@@ -137,7 +138,7 @@ impl Call<'_> {
         Ok(self.objects.change_user(&row.name, change).await?)
     }
 
-    /// ListUsers, ListGroups, ListRoles. Administrators see the accounts among their users.
+    /// ListUsers, ListGroups, ListRoles. For administrators, the list of users also contains all accounts.
     pub async fn list(&self, kind: MemberKind) -> Result<String, IamError> {
         let Words { element, word, .. } = words(kind);
         let prefix = self.form.text("PathPrefix").unwrap_or("/");
@@ -181,7 +182,7 @@ impl Call<'_> {
         }
     }
 
-    /// The profile of a row that IAM may change: not one made by administrators.
+    /// The profile of a row, if IAM may change it. IAM may not change rows that administrators have created.
     ///
     /// # Errors
     /// `UnmodifiableEntity`.
@@ -225,9 +226,9 @@ impl Call<'_> {
     }
 }
 
-/// Whether IAM calls of this caller may read and change a row. A key for an account's root or for an administrator has
-/// all of their rights, so no policy of an account grants access to these rows. Only these users themselves and
-/// administrators can access them.
+/// Whether IAM calls of this caller may read and change a row. The row of an account's root user or of an administrator
+/// is accessible only to that user and to administrators, whatever the policies say. Otherwise a caller could create an
+/// access key for that user and gain all of its rights.
 fn reaches(caller: &UserCaller, row: &UserRow) -> bool {
     let has_all_rights = row.account() == row.profile.id || row.profile.admin;
     caller.admin || row.profile.id == caller.id || (row.account() == caller.account && !has_all_rights)
@@ -245,7 +246,7 @@ pub(super) fn tags_element(row: &UserRow) -> String {
     format!("<Tags>{members}</Tags>")
 }
 
-/// The description of a user, group or role in responses; `whole`: with its tags.
+/// The description of a user, group or role in responses; `whole` adds its tags.
 pub(super) fn described(row: &UserRow, whole: bool) -> String {
     let Words { element: kind, .. } = words(row.profile.kind);
     let mut text = [

@@ -9,7 +9,7 @@ use meridian_policy::Context;
 use super::response::IamError;
 use crate::protocol::wire_values::url_decode;
 
-/// 50 tags of two fields each, and the rest.
+/// Most fields of a form: enough for 50 tags of two fields each, and all other parameters.
 const FIELDS_MAX: usize = 256;
 /// Most tags of any entity (IAM).
 const TAGS_MAX: usize = 50;
@@ -24,7 +24,7 @@ impl Form {
     /// # Errors
     /// `MalformedInput` for an invalid form.
     pub fn parse(body: &[u8]) -> Result<Self, IamError> {
-        let malformed = || IamError::new("MalformedInput", 400, "The body is no form of distinct fields.");
+        let malformed = || IamError::new("MalformedInput", 400, "The body must be a form with unique fields.");
         let text = std::str::from_utf8(body).map_err(|_| malformed())?;
         let mut fields = BTreeMap::new();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {

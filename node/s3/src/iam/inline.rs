@@ -107,7 +107,8 @@ pub(super) fn path_and_name(arn: &str) -> (&str, &str) {
 }
 
 /// # Errors
-/// `MalformedPolicyDocument`, also for a misspelt action: IAM accepts it, and the policy then has no effect.
+/// `MalformedPolicyDocument`, also for a misspelt action. AWS accepts such a policy, but the misspelt action has no
+/// effect.
 pub(super) fn checked_document(text: &str, kind: DocumentKind<'_>) -> Result<String, IamError> {
     Policy::parse(text, kind).map_err(|failure| IamError::malformed_policy(failure.to_string()))?;
     match misspelt_action(text) {
@@ -118,7 +119,7 @@ pub(super) fn checked_document(text: &str, kind: DocumentKind<'_>) -> Result<Str
     }
 }
 
-/// White space does not count (IAM).
+/// The size of a policy in characters. White space does not count (IAM).
 pub(super) fn counted(document: &str) -> usize {
     document.chars().filter(|one| !one.is_whitespace()).count()
 }

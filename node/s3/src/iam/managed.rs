@@ -168,8 +168,8 @@ impl Call<'_> {
         }
         if Versions::of(&row).known.len() > 1 {
             return Err(IamError::conflict(
-                "This policy has more than one version. Before you delete a policy, you must delete the policy's versions. \
-                 The default version is deleted with the policy.",
+                "This policy has more than one version. Before you delete a policy, you must delete the \
+                 policy's versions. The default version is deleted with the policy.",
             ));
         }
         self.change(&row, UserChange::Delete).await.map(|()| String::new())

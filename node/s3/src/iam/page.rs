@@ -6,7 +6,7 @@ use super::response::{IamError, element};
 const ITEMS_DEFAULT: usize = 100;
 const ITEMS_MAX: usize = 1000;
 
-/// One page of a list. An item is the key that it is sorted and continued by, and its XML.
+/// One page of a list. Each item is a pair of a sort key, which is also the marker, and its XML.
 ///
 /// # Errors
 /// `ValidationError` for a `MaxItems` outside of 1 to 1000.

@@ -22,7 +22,7 @@ pub(super) enum Service {
 const STS_VERSION: &str = "2011-06-15";
 
 impl Service {
-    /// By the version that a form names.
+    /// Selects the service by the form's `Version` field.
     pub fn of(version: Option<&str>) -> Self {
         if version == Some(STS_VERSION) { Self::Sts } else { Self::Iam }
     }
@@ -100,7 +100,7 @@ impl From<ObjectError> for IamError {
             },
             ObjectError::InvalidArgument { .. } => Self::new("ValidationError", 400, text),
             ObjectError::Storage(reason) => {
-                tracing::error!(reason, "a change of a user met damage");
+                tracing::error!(reason, "a change of a user failed with a storage error");
                 Self::new("ServiceFailure", 500, "We encountered an internal error. Please try again.")
             }
             _ => Self::new("ServiceUnavailable", 503, text),

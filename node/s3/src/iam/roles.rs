@@ -80,7 +80,7 @@ impl Call<'_> {
         Ok(format!("<InstanceProfiles/>{}", element("IsTruncated", "false")))
     }
 
-    /// A trust policy as it is stored.
+    /// Converts a trust policy to its stored form, which names principals by their unique ids.
     ///
     /// # Errors
     /// `MalformedPolicyDocument` for a policy that names a principal that does not exist.
@@ -91,7 +91,7 @@ impl Call<'_> {
         })
     }
 
-    /// Roles with their trust policies as clients see them.
+    /// Replaces the ids of principals in the roles' trust policies with their names, for responses.
     pub async fn with_trusted_names(&self, mut rows: Vec<UserRow>) -> Result<Vec<UserRow>, IamError> {
         let known = known_principals(self.objects).await?;
         for row in &mut rows {

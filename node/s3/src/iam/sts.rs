@@ -1,7 +1,7 @@
 //! STS: the identity of the caller, and temporary credentials.
 //!
 //! Invariants: no session can renew itself. Only a long-lived key can get a session for its own user, and each session
-//! ends with the long-lived key that it derives from.
+//! is valid only while the long-lived key that it derives from is active.
 
 use meridian_object::{ADMINISTRATOR, MemberKind, Session, SessionClaims, SessionOf, UserRow, managed_policy};
 use meridian_policy::{DocumentKind, Policy, decide_assume};
@@ -26,7 +26,7 @@ const ROOT_S_MAX: u32 = 3600;
 /// Longest session policy, in characters (STS).
 const POLICY_SIZE_MAX: usize = 2048;
 const SESSION_NAME_LENGTH_MAX: usize = 64;
-/// Most managed policies that a session is narrowed by (STS).
+/// Most managed policies that may restrict one session (STS).
 const POLICY_ARNS_MAX: usize = 10;
 /// Bytes of all of a session's policies, which are stored in its token.
 const PACKED_SIZE_MAX: usize = 4096;
@@ -88,7 +88,7 @@ impl Call<'_> {
         self.refuse_token_code()?;
         let identity = &self.principal.identity;
         let name = match identity.id == ADMINISTRATOR {
-            true => ADMINISTRATOR.to_owned(), // it has no row
+            true => ADMINISTRATOR.to_owned(), // the built-in administrator has no row
             false => {
                 let rows = self.objects.all_members().await?;
                 let own = rows.into_iter().find(|row| row.profile.id == identity.id);

@@ -43,8 +43,8 @@ impl Call<'_> {
         }
     }
 
-    /// Whether the account has a user of this name, itself and users made by administrators included: policies name all
-    /// of them as `user/NAME`.
+    /// Whether the account has a user of this name. The account's own name and users created by administrators count
+    /// too, because policies name all of them as `user/NAME`.
     pub async fn is_user_name_taken(&self, name: &str) -> Result<bool, IamError> {
         let rows = self.objects.all_members().await?;
         let mut users =

@@ -1,10 +1,11 @@
 //! Versions of a managed policy: up to five texts, of which the default one is in force.
 //!
-//! They are stored in the policy's own row, as registers beside the document:
+//! They are stored in the policy's own row, in the registers of `UserRow::policies`. Other rows keep their inline
+//! policies there.
 //!
 //! ```text
-//! default   "3 7"           the number of the default version, and the greatest that was ever given
-//! 0 … 4     "7 {…}"         a version's number and its text; a deleted one gives up its place
+//! default   "3 7"           the number of the default version, and the highest number assigned so far
+//! 0 … 4     "7 {…}"         a version's number and its text; deleting the version frees the register
 //! ```
 //!
 //! Invariants: the profile's document is in force, and it is also the document of the default version; a row without
@@ -123,8 +124,8 @@ impl Call<'_> {
         let mut versions = Versions::of(&row);
         if versions.known.len() >= VERSIONS_MAX {
             return Err(IamError::limit(format!(
-                "A managed policy can have up to {VERSIONS_MAX} versions. Before you create a new version, you must delete \
-                 an existing version."
+                "A managed policy can have up to {VERSIONS_MAX} versions. Before you create a new version, you \
+                 must delete an existing version."
             )));
         }
         self.keep_default(&row, &mut versions).await?;
@@ -191,7 +192,7 @@ impl Call<'_> {
     }
 
     async fn set(&self, row: &UserRow, place: &str, text: Option<String>) -> Result<(), IamError> {
-        debug_assert_eq!(row.profile.kind, MemberKind::Policy, "elsewhere these registers are policies");
+        debug_assert_eq!(row.profile.kind, MemberKind::Policy, "only the row of a managed policy has versions");
         self.change(row, UserChange::Policy { name: place.to_owned(), document: text }).await
     }
 }

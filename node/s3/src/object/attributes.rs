@@ -159,7 +159,7 @@ pub(crate) fn is_tag_char(char: char) -> bool {
     char.is_alphanumeric() || char.is_whitespace() || "+-=._:/@".contains(char)
 }
 
-/// The expiry of an object, in the form in which the client sent it.
+/// The `Expires` header of an object, in the form in which the client sent it.
 pub(crate) fn expires(attributes: &Attributes) -> Option<HeaderValue> {
     HeaderValue::from_bytes(attributes.expires.as_deref()?.as_bytes()).ok()
 }
@@ -272,7 +272,7 @@ mod tests {
             let kept = [cache_control, content_disposition, content_encoding, content_language, content_type];
             assert!(kept.iter().chain([&expires, &website_redirect]).all(|text| text.as_deref() == Some("/ü.txt")));
             headers.append(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-            assert!(AttributeHeaders::of(&headers, None).is_err(), "there twice");
+            assert!(AttributeHeaders::of(&headers, None).is_err(), "a repeated header was accepted");
         }
     }
 

@@ -1,4 +1,4 @@
-//! CopyObject, and the source that UploadPartCopy shares with it.
+//! CopyObject, and the parsing of the copy source, which UploadPartCopy also uses.
 
 use http::Extensions;
 use http::header::{CONTENT_LENGTH, IF_MATCH, IF_NONE_MATCH};
@@ -122,7 +122,7 @@ fn source_names(source: &dto::CopySource) -> S3Result<(&str, &str, Option<Versio
     }
 }
 
-/// The value of `x-amz-metadata-directive` or `x-amz-tagging-directive`; `of` names the subject.
+/// The value of `x-amz-metadata-directive` or `x-amz-tagging-directive`; `of` is `metadata` or `tagging`.
 fn directive(of: &str, value: Option<&str>) -> S3Result<Directive> {
     match value {
         None | Some("COPY") => Ok(Directive::Copy),

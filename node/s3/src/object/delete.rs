@@ -49,7 +49,7 @@ impl Gateway {
         }))
     }
 
-    /// Results by key; responses to quiet requests contain only failures.
+    /// Returns a result for each key. In quiet mode, it returns only failures.
     pub(crate) async fn on_delete_objects(
         &self,
         request: S3Request<dto::DeleteObjectsInput>,
@@ -162,7 +162,8 @@ fn check_digest_given(headers: &HeaderMap) -> S3Result<()> {
     if is_given { Ok(()) } else { Err(invalid_request(text)) }
 }
 
-/// Whether a delete requires a current object: with any ETag (S3), and not with a size or time alone.
+/// Whether a delete fails if there is no current object. It does if its condition has an ETag or `*` (S3), but not if
+/// the condition has only a size or time.
 fn wants_object(item: &DeleteItem) -> bool {
     item.version.is_none() && matches!(&item.condition, Condition::Matches(wanted) if wanted.etag.is_some())
 }

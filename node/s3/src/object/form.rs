@@ -46,7 +46,7 @@ use crate::protocol::wire_values::{bucket_name, object_key};
 
 /// Memory for a form whose signature is not verified: its fields, and the current piece of the body.
 const UNSIGNED_SIZE_MAX: usize = 32 << 10;
-/// Replaced by the name of the file in a form's key.
+/// A placeholder in a form's key for the name of the uploaded file.
 const FILE_NAME_VARIABLE: &str = "${filename}";
 
 /// Handles the forms of one gateway.
@@ -187,7 +187,7 @@ fn key_of(form: &mut Form) -> S3Result<String> {
     Ok(key.clone())
 }
 
-/// The file, which ends with an error once it is larger than allowed, and the number of its bytes so far.
+/// Counts the bytes of the file, and ends its stream once the count exceeds `max`. `within` then refuses the file.
 fn counted(
     file: FileStream,
     max: u64,
@@ -210,7 +210,7 @@ fn counted(
     (pieces, size)
 }
 
-/// The error with the proposed size and the allowed one.
+/// Adds the actual and the allowed size to an `EntityTooLarge` or `EntityTooSmall` error.
 fn with_sizes(refused: S3Error, size: u64, min: u64, max: u64) -> S3Error {
     let (name, allowed) = match refused.code().as_str() {
         "EntityTooLarge" => ("MaxSizeAllowed", max.min(PART_SIZE_MAX)),
@@ -220,7 +220,7 @@ fn with_sizes(refused: S3Error, size: u64, min: u64, max: u64) -> S3Error {
     with_details(refused, [("ProposedSize", &size.to_string()), (name, &allowed.to_string())])
 }
 
-/// Accepts the file if it has a size that the policy allows and the checksum in the form.
+/// Accepts the file if the policy allows its size and it matches the form's checksum.
 fn within(min: u64, max: u64, size: Arc<AtomicU64>, checksum: Option<BodyFinish>) -> BodyFinish {
     Box::new(move || {
         let size = size.load(Ordering::Relaxed);
@@ -299,6 +299,6 @@ mod tests {
         }
         let pieces = (0..100).map(|_| Ok(Bytes::from_static(b"abc")));
         let (file, _) = counted(stream::iter(pieces).boxed(), 10);
-        assert_eq!(file.count().await, 4, "no more is read than shows that it is too much");
+        assert_eq!(file.count().await, 4, "reading did not stop right after the limit");
     }
 }

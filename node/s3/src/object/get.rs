@@ -39,7 +39,7 @@ const OVERRIDES: [&str; 6] = [
     "response-expires",
 ];
 
-/// Errors of a read that do not depend on the object.
+/// Validates the parameters of a read, before the object is looked up.
 ///
 /// # Errors
 /// `InvalidRequest` for a part together with a range, and for response headers in an anonymous request;
@@ -57,8 +57,8 @@ fn check_read(uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> S3Resu
         }
         if !OVERRIDES.contains(&name) {
             let text = format!(
-                "{name} is not in the set of overridable response headers. Please refer to the S3 API documentation for a \
-                 complete list of overridable response headers."
+                "{name} is not in the set of overridable response headers. Please refer to the S3 API \
+                 documentation for a complete list of overridable response headers."
             );
             let refused = with_details(error(S3ErrorCode::InvalidArgument, text), [("ArgumentName", name)]);
             return Err(with_details(refused, [("ArgumentValue", &url_decode(value).unwrap_or_default())]));
@@ -197,8 +197,8 @@ impl Gateway {
 }
 
 impl Gateway {
-    /// Selects the whole object if the client has a part of another version (`If-Range`, RFC 9110 §13.1.5). Returns
-    /// also whether the requested range applies.
+    /// Reads the requested range, or the whole object if `If-Range` does not match (RFC 9110 §13.1.5). Also returns
+    /// whether the range was applied.
     async fn get_in_range(
         &self,
         get: GetRequest,
@@ -259,7 +259,8 @@ impl Gateway {
     }
 }
 
-/// Only for reads of the current version: for others, the operation does not know which version is current.
+/// The `x-amz-expiration` header. It is omitted if the request names a version, because the read then does not know
+/// whether that version is current.
 fn expiration(extensions: &Extensions, version_named: bool, info: &ObjectInfo) -> Option<String> {
     let bucket = context_of(extensions).and_then(|context| context.bucket()).filter(|_| !version_named);
     expiration_header(bucket.map(Arc::as_ref), info)
@@ -278,7 +279,7 @@ fn length(range: &Range<u64>) -> i64 {
     i64::try_from(range.end - range.start).unwrap_or(i64::MAX)
 }
 
-/// The range in the response to a request for a part; an empty part has none.
+/// `Content-Range` for a read of a range or a part. An empty part has none.
 fn content_range(partial: bool, range: &Range<u64>, size: u64) -> Option<String> {
     (partial && range.start < range.end).then(|| format!("bytes {}-{}/{size}", range.start, range.end - 1))
 }
@@ -297,8 +298,8 @@ fn tag_count(info: &ObjectInfo) -> Option<i32> {
 }
 
 /// The checksum in the response, if the client requests it. It is the object's checksum when the whole object is sent,
-/// and a part's checksum when that part is sent. An object whose checksum covers all its bytes has no checksums of its
-/// parts (S3), unless there is only one part.
+/// and a part's checksum when that part is sent. For an object with a full-object checksum, no part checksums are
+/// returned (S3), unless there is only one part.
 pub(crate) fn requested_checksums(
     info: &ObjectInfo,
     range: &Range<u64>,

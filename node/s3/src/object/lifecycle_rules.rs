@@ -1,5 +1,5 @@
-//! Lifecycle documents as the rules that the store applies, and the headers that describe them to the owner of an
-//! object.
+//! Converts lifecycle documents to the rules that the store applies, and builds the response headers that show when an
+//! object expires or an upload is aborted.
 //!
 //! Invariants: only enabled rules apply; a document that can't be read has no rules, and the log has a line about it.
 
@@ -23,7 +23,7 @@ pub fn lifecycle_rules(text: &str) -> Vec<LifecycleRule> {
     match from_text::<dto::BucketLifecycleConfiguration>(text) {
         Ok(document) => document.rules.iter().filter(|rule| rule.status.as_str() == "Enabled").map(rule_of).collect(),
         Err(failure) => {
-            tracing::error!(%failure, "a lifecycle document at rest can't be read, and so does nothing");
+            tracing::error!(%failure, "a stored lifecycle document can't be read, and so does nothing");
             Vec::new()
         }
     }
@@ -100,8 +100,8 @@ impl Gateway {
     }
 }
 
-/// The time at which an incomplete upload is aborted, and the rule that does it: at the midnight that ends its last
-/// day.
+/// The time at which an incomplete upload is aborted, and the id of the rule that aborts it. The time is rounded up to
+/// the next midnight UTC.
 pub(crate) fn abort_of(bucket: &BucketRow, key: &str, initiated_unix_ms: u64) -> Option<(u64, String)> {
     let rules = lifecycle_rules(bucket.settings.document(DocumentKind::Lifecycle)?);
     abort_by(&rules, key, initiated_unix_ms)
@@ -121,7 +121,8 @@ mod tests {
     #[test]
     fn enabled_rules_are_read_whole() {
         let text = "<LifecycleConfiguration>\
-            <Rule><ID>a</ID><Status>Enabled</Status><Filter><And><Prefix>p/</Prefix><Tag><Key>k</Key><Value>v</Value></Tag>\
+            <Rule><ID>a</ID><Status>Enabled</Status><Filter><And><Prefix>p/</Prefix>\
+            <Tag><Key>k</Key><Value>v</Value></Tag>\
             <ObjectSizeGreaterThan>5</ObjectSizeGreaterThan></And></Filter><Expiration><Days>3</Days></Expiration>\
             <NoncurrentVersionExpiration><NoncurrentDays>2</NoncurrentDays>\
             <NewerNoncurrentVersions>4</NewerNoncurrentVersions></NoncurrentVersionExpiration></Rule>\
@@ -148,7 +149,7 @@ mod tests {
         assert_eq!((rules[1].filter.prefix.as_str(), rules[1].expiration), ("q", Some(Expiry::At(2 * 86_400_000))));
         assert!(rules[2].lone_markers && rules[2].expiration.is_none() && rules[2].abort_days == Some(7));
         assert!(lifecycle_rules("<a").is_empty());
-        assert_eq!(abort_by(&rules, "k", 5), Some((8 * DAY_MS, "d".to_owned())), "the seventh day is over");
+        assert_eq!(abort_by(&rules, "k", 5), Some((8 * DAY_MS, "d".to_owned())), "must round up to midnight");
         assert_eq!(abort_by(&rules[..2], "k", 5), None);
     }
 }

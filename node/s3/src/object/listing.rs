@@ -21,8 +21,8 @@ use crate::protocol::xml::Document;
 
 /// Requests a listing with the POSIX attributes of each object (docs/adr/0208).
 const METADATA_HEADER: &str = "x-meridian-metadata";
-/// The metadata that such a listing shows. The permission to list a bucket does not cover all metadata, which needs
-/// s3:GetObject.
+/// The user metadata that such a listing shows. Other metadata is omitted, because reading it needs s3:GetObject, not
+/// only the permission to list the bucket.
 const LISTED_METADATA: [&str; 7] = ["mode", "uid", "gid", "mtime", "ctime", "atime", "rdev"];
 
 impl Gateway {
@@ -122,7 +122,7 @@ impl Gateway {
         Ok(Document::of("ListBucketResult", &output).with(Default::default()))
     }
 
-    /// One page; a page that is not truncated has no next start.
+    /// Reads one page. `next` is set only if the page is truncated.
     pub(crate) async fn page(&self, extensions: &Extensions, list: ListRequest) -> S3Result<ListPage> {
         let mut page = self.objects.list(list).await.map_err(failed(extensions))?;
         if !page.truncated {
@@ -159,7 +159,8 @@ fn with_metadata(encoding: Encoding, page: &ListPage) -> Document {
     })
 }
 
-/// The first version of the listing would ignore the token, and the client would get the first page again.
+/// Refuses ListObjectsV2 parameters in ListObjects (V1). If they were ignored, the client would get the first page
+/// again.
 ///
 /// # Errors
 /// `InvalidArgument`.

@@ -1,4 +1,4 @@
-//! ListObjectVersions: versions and delete markers of a bucket, by key and the newest first.
+//! ListObjectVersions: versions and delete markers of a bucket, sorted by key, then newest first.
 //!
 //! Invariants: clients read versions and markers from one list, so they are written in the order of the page; s3s would
 //! write all of one kind first.

@@ -1,6 +1,6 @@
 //! Object Lock: a bucket's configuration, retention and legal hold of a version.
 //!
-//! Whether a lock allows a change or a removal is decided where it is applied, not here.
+//! Whether a lock allows a change or a removal is decided when the change is applied, not here.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock.html>
 

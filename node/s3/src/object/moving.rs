@@ -1,7 +1,7 @@
 //! RenameObject, and copies that need not move bytes: a rename, and new metadata for the same object (docs/adr/0208).
 //!
-//! Clients request such copies with a header, because S3's CopyObject makes a copy and a new version. A client that
-//! sends the header to another store gets a copy.
+//! Clients request such copies with a header, because a standard CopyObject must create a copy and a new version. Other
+//! S3 stores ignore the header and make a normal copy.
 //!
 //! Invariants: the request was authorised as a copy, and a rename also as a delete of its source.
 

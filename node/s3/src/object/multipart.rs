@@ -227,7 +227,8 @@ struct ListedPart {
     checksums: Vec<(ChecksumAlgorithm, String)>,
 }
 
-/// The parts in the document of a Complete. s3s can't parse it if it does not know a checksum.
+/// The parts in the document of a Complete. It is parsed here, because s3s fails on checksum algorithms that it does
+/// not know.
 fn listed_parts(document: &[u8]) -> DeResult<Vec<ListedPart>> {
     let mut parts = Vec::new();
     let mut xml = Deserializer::new(document);
@@ -311,7 +312,8 @@ mod tests {
     fn every_checksum_of_a_part_is_read() {
         let document = |part: &str| {
             format!(
-                "<?xml version=\"1.0\"?>\n<CompleteMultipartUpload xmlns=\"x\">\n <Part>{part}</Part>\n</CompleteMultipartUpload>"
+                "<?xml version=\"1.0\"?>\n<CompleteMultipartUpload xmlns=\"x\">\n <Part>{part}</Part>\n\
+                 </CompleteMultipartUpload>"
             )
         };
         let part =

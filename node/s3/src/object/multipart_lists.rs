@@ -41,8 +41,8 @@ impl Gateway {
             xml.part("Owner", &owner);
             xml.text("StorageClass", storage_class(&page.attributes));
             xml.value("PartNumberMarker", marker);
-            // S3 sends the next marker with the last page too. Libraries that use only this field then request another
-            // page, and would start again with the 0 that S3 sends for an empty page.
+            // Like S3, send the next marker with the last page too. Unlike S3, omit it from an empty page: S3 sends 0
+            // there, and libraries that check only this field would start again from the beginning.
             if let Some(last) = page.parts.last() {
                 xml.value("NextPartNumberMarker", last.number);
             }
@@ -121,7 +121,7 @@ impl Gateway {
 }
 
 impl Gateway {
-    /// The owner of the future object: that of the bucket, unless another one is recorded.
+    /// The owner of the object that an upload creates: the bucket's owner, unless the upload records another one.
     fn owner_of_upload(&self, extensions: &Extensions, attributes: &Attributes) -> dto::Owner {
         let row = context_of(extensions).and_then(|context| context.bucket());
         let owner = attributes.owner.as_deref().or(row.map(|row| row.owner.as_str()));
@@ -129,7 +129,7 @@ impl Gateway {
     }
 }
 
-/// A marker beyond the last possible part is beyond all parts.
+/// Parses `part-number-marker`. A value that is too large is clamped, so it selects no part.
 pub(crate) fn part_marker(marker: i32) -> S3Result<u16> {
     let negative = || invalid_argument("part-number-marker", "must not be negative");
     let marker = u32::try_from(marker).map_err(|_| negative())?;
@@ -141,7 +141,7 @@ fn write_part(xml: &mut Xml, part: &PartInfo) {
     xml.time("LastModified", part.stored.unix_ms());
     xml.text("ETag", &format!("\"{}\"", part.etag));
     xml.value("Size", part.size);
-    // The first grant is the owner's.
+    // Only the part's first checksum is listed.
     write_elements(xml, part.checksums.get(..1).unwrap_or_default(), 0);
 }
 

@@ -12,8 +12,8 @@ use http::request::Parts;
 mod get;
 pub(crate) mod put;
 
-/// Whether the query is at most the operation's name, as AWS's libraries add it, and each header occurs once and is
-/// known to `is_plain`.
+/// Whether a request can bypass s3s. Its query must be absent or equal to `query`, the `x-id` parameter that AWS's
+/// libraries add. Each header must occur once, and be accepted by `is_common` or `is_plain`.
 fn is_plain(parts: &Parts, query: &str, is_plain: impl Fn(&str) -> bool) -> bool {
     let headers = &parts.headers;
     parts.uri.query().is_none_or(|it| it == query)

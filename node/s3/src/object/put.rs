@@ -24,7 +24,7 @@ use crate::protocol::xml_body::content_md5;
 /// The length of an `aws-chunked` body without its frames.
 pub(crate) const DECODED_LENGTH: HeaderName = HeaderName::from_static("x-amz-decoded-content-length");
 
-/// A PutObject, from its head.
+/// The parameters of a PutObject, parsed from the request's head.
 struct PutParameters {
     put: PutRequest,
     encryption: RequestedEncryption,
@@ -71,8 +71,8 @@ impl Gateway {
         let promised = promised(&headers)?;
         let has_digest = promised.is_some() || input.content_md5.is_some();
         if !has_digest && is_locked(&attributes, context_of(&extensions).and_then(|context| context.bucket())) {
-            let text = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock \
-                        parameters";
+            let text = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with \
+                        Object Lock parameters";
             return Err(invalid_request(text)); // a body corrupted in transit could not be replaced later
         }
         let length = body_length(input.content_length, &headers, input.body.as_ref())?;

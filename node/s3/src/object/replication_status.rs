@@ -2,9 +2,9 @@
 //! configuration. Objects are replicated with or without one; the configuration selects the objects whose status its
 //! owner wants to see.
 //!
-//! Invariants: COMPLETED means that every datacenter of the cluster has the entry and, where the bucket's code places a
-//! copy, the bytes (stable-data); an object that was written elsewhere is a REPLICA; objects of buckets without copies
-//! in other datacenters have no status.
+//! Invariants: COMPLETED means that every datacenter of the cluster has the object's metadata, and that the bytes are
+//! wherever the replica code requires a copy (stable-data); an object that was written elsewhere is a REPLICA; objects
+//! of buckets without copies in other datacenters have no status.
 
 use meridian_object::{BucketRow, DocumentKind, ObjectInfo, Objects};
 use s3s::dto;

@@ -1,8 +1,9 @@
-//! A request's body between hyper and s3s: limits pauses, decodes `aws-chunked` frames, verifies signatures.
+//! A request's body between hyper and s3s: enforces the idle timeout, decodes `aws-chunked` frames, verifies
+//! signatures.
 //!
-//! Invariants: only time spent waiting for the client counts, not time during which the client waits for the server; a
-//! body that differs from the signed one ends in an error; the reason of a failure is recorded in the request's
-//! context, because s3s passes on only a text.
+//! Invariants: the idle timeout counts only the time that the server waits for the client; a body that differs from the
+//! signed one ends in an error; the reason of a failure is recorded in the request's context, because s3s passes on
+//! only a text.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

@@ -1,8 +1,8 @@
 //! The checksums that clients send with bodies (headers or trailers): verified while the body is read, stored and
 //! returned.
 //!
-//! s3s supports half of them and computes none, so they are read and written here. Values on the wire are base64; a
-//! composite one ends in `-N`, where N is the number of parts.
+//! s3s supports only half of the algorithms and computes none, so they are read and written here. Values on the wire
+//! are base64; a composite one ends in `-N`, where N is the number of parts.
 //!
 //! Invariants: a missing trailer that was announced is an error; nothing is committed before the comparison
 //! (`BodyFinish`).
@@ -179,7 +179,7 @@ pub(crate) fn write_elements(xml: &mut Xml, checksums: &[Checksum], parts: usize
     }
 }
 
-/// Whether an object's checksum covers its bytes or its parts' checksums, by S3's name.
+/// The checksum type of an object: `FULL_OBJECT` or `COMPOSITE`.
 pub(crate) fn type_name(checksums: &[Checksum]) -> Option<&'static str> {
     checksums.first().map(|first| kind_name(first.composite))
 }
@@ -278,7 +278,7 @@ pub(crate) fn promised(headers: &HeaderMap) -> S3Result<Option<Promised>> {
 }
 
 /// # Errors
-/// `InvalidRequest` if there is no such checksum, or another one.
+/// `InvalidRequest` if the request has no checksum of the announced algorithm.
 fn check_sdk_algorithm(announced: &HeaderValue, found: Option<&Promised>) -> S3Result<()> {
     let announced = announced.to_str().unwrap_or_default();
     let known = ALGORITHMS.into_iter().find(|algorithm| name(*algorithm).eq_ignore_ascii_case(announced));

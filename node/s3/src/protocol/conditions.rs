@@ -79,7 +79,7 @@ pub(crate) fn etag_of(headers: &HeaderMap, name: &HeaderName) -> S3Result<Option
 /// `InvalidRequest` for several.
 pub(crate) fn range_of(headers: &HeaderMap) -> S3Result<Option<RangeSpec>> {
     let text = single(headers, &RANGE)?.and_then(|value| value.to_str().ok());
-    // s3s parses a suffix without a length as one of no bytes.
+    // Ignore `bytes=-`, which s3s would parse as a suffix of zero bytes.
     let text = text.filter(|text| text.bytes().any(|byte| byte.is_ascii_digit()));
     Ok(text.and_then(|text| Range::parse(text).ok()).map(range_spec))
 }
@@ -108,8 +108,8 @@ pub(crate) fn copy_range(text: &str) -> S3Result<RangeSpec> {
     match Range::parse(text) {
         Ok(Range::Int { first, last: Some(last) }) => Ok(RangeSpec::FromTo(first, Some(last))),
         _ => {
-            let words = "The x-amz-copy-source-range value must be of the form bytes=first-last where first and last are the \
-                         zero-based offsets of the first and last bytes to copy";
+            let words = "The x-amz-copy-source-range value must be of the form bytes=first-last where first and \
+                         last are the zero-based offsets of the first and last bytes to copy";
             Err(invalid_value("x-amz-copy-source-range", text, words))
         }
     }

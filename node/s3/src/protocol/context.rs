@@ -73,7 +73,7 @@ pub(crate) struct RequestContext {
     bucket: OnceLock<Arc<BucketRow>>,
     /// The positions of the keys in a DeleteObjects that may not be deleted.
     denied: OnceLock<HashSet<usize>>,
-    /// The precondition that failed, by its header.
+    /// The header name of the precondition that failed.
     condition: OnceLock<&'static str>,
     /// The request's slot in the concurrency limit of the access key that signed it.
     place: OnceLock<Arc<KeyPermit>>,
@@ -95,7 +95,7 @@ pub(crate) struct RequestContext {
     working: Notify,
     /// The datacenter with writes that the session has seen and this datacenter does not have yet.
     behind: OnceLock<DatacenterId>,
-    /// The error of the operation, which bypasses s3s.
+    /// The error of the operation. It is passed here, because s3s would keep only its code and message.
     failure: Mutex<Option<S3Error>>,
 }
 
@@ -153,7 +153,7 @@ impl RequestContext {
         let _ = self.principal.set(principal);
     }
 
-    /// Records nothing before `set_trace`.
+    /// The request's trace. Before `set_trace`, this is a trace that records nothing.
     pub fn trace(&self) -> RequestTrace {
         self.trace.get().cloned().unwrap_or_default()
     }

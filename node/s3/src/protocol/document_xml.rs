@@ -1,4 +1,4 @@
-//! Parts of a bucket's configuration as texts: S3's own XML, the form in which the catalog stores them.
+//! Converts parts of a bucket's configuration to and from S3's XML, the form in which the catalog stores them.
 //!
 //! Invariants: a stored document is returned unchanged.
 
@@ -22,7 +22,8 @@ pub(crate) fn from_text<T: for<'xml> Deserialize<'xml>>(text: &str) -> S3Result<
     T::deserialize(&mut Deserializer::new(text.as_bytes())).map_err(|_| malformed_xml())
 }
 
-/// The tags in a document that s3s parses without them, such as that of a bucket's creation; `None` if it has none.
+/// Reads the `Tags` element of a document in which s3s ignores it, such as the body of CreateBucket. `None` if there is
+/// no such element.
 ///
 /// # Errors
 /// `MalformedXML`.

@@ -3,7 +3,7 @@
 
 use s3s::S3Error;
 
-/// Longest value in an error, in bytes: keys are shorter, but a header could be as long as all headers.
+/// Longest value in an error, in bytes. Object keys always fit, but a long header value is truncated.
 const VALUE_LENGTH_MAX: usize = 1024;
 
 /// Elements of an error's document, after its message. They are stored as the error's source.

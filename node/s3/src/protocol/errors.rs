@@ -18,14 +18,15 @@ pub(crate) fn error(code: S3ErrorCode, message: impl Into<String>) -> S3Error {
     S3Error::with_message(code, message.into())
 }
 
-/// A code for which s3s has no name or another status.
+/// An error whose code s3s does not know, or maps to another status.
 pub(crate) fn error_with_status(code: &'static str, status: StatusCode, message: impl Into<String>) -> S3Error {
     let mut error = error(S3ErrorCode::Custom(code.into()), message);
     error.set_status_code(status);
     error
 }
 
-/// An argument by its name on the wire. A reason that begins with a capital letter is S3's whole message.
+/// `InvalidArgument` for the header or parameter `name`. A `reason` that begins with a capital letter is used as the
+/// whole message; any other is prefixed with `name`.
 pub(crate) fn invalid_argument(name: &str, reason: &str) -> S3Error {
     let is_sentence = reason.starts_with(|first: char| first.is_ascii_uppercase());
     let message = if is_sentence { reason.to_owned() } else { format!("{name}: {reason}") };
@@ -92,7 +93,7 @@ pub(crate) fn with_headers<const N: usize>(mut error: S3Error, headers: [(Header
     error
 }
 
-/// A name that a client gave for a bucket or key.
+/// The error for an invalid bucket name or object key.
 pub(crate) fn name_error(name: &NameError) -> S3Error {
     match name {
         NameError::Bucket(_) => error(S3ErrorCode::InvalidBucketName, "The specified bucket is not valid."),
@@ -107,7 +108,7 @@ pub(crate) fn name_error(name: &NameError) -> S3Error {
     }
 }
 
-/// 409, like S3 outside of its oldest region.
+/// 409, like S3 outside of us-east-1.
 pub(crate) fn already_owned() -> S3Error {
     error(S3ErrorCode::BucketAlreadyOwnedByYou, "Your previous request to create the named bucket succeeded.")
 }
@@ -119,8 +120,8 @@ pub(crate) fn no_such_key() -> S3Error {
 pub(crate) fn no_such_upload(id: &str) -> S3Error {
     let refused = error(
         S3ErrorCode::NoSuchUpload,
-        "The specified multipart upload does not exist. The upload ID may be invalid, or the upload may have been aborted or \
-         completed.",
+        "The specified multipart upload does not exist. The upload ID may be invalid, or the upload may have been \
+         aborted or completed.",
     );
     with_details(refused, [("UploadId", id)])
 }

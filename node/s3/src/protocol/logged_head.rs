@@ -1,7 +1,7 @@
 //! The fields of a request's head that the access log of a bucket needs. They are kept until the response is known,
 //! when the bucket's log writes its line (`bucket::access_log_lines`).
 //!
-//! Invariants: no secret is kept; a text can be quoted, or can be a field without spaces.
+//! Invariants: no secret is kept; texts from the client contain no quotes and no control characters.
 
 use http::header::{HOST, REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderName, StatusCode, Uri};
@@ -69,7 +69,8 @@ fn without_secrets(url: &str) -> String {
     url.split_once('?').map_or_else(|| url.to_owned(), |(path, query)| format!("{path}?{}", redacted(query)))
 }
 
-/// Text that can be quoted, or can be a field without spaces.
+/// Makes a client's text safe for a log line: truncates it, and replaces quotes and control characters. An absent or
+/// empty text becomes `-`.
 fn quotable(text: Option<&str>) -> String {
     let Some(text) = text.filter(|text| !text.is_empty()) else { return "-".to_owned() };
     let end = (0..=text.len().min(TEXT_LENGTH_MAX)).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);

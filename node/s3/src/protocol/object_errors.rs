@@ -65,8 +65,8 @@ pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext
             error(Code::NotImplemented, text)
         }
         ObjectError::InvalidPart(number) => {
-            let text = "One or more of the specified parts could not be found.  The part may not have been uploaded, or the \
-                        specified entity tag may not match the part's entity tag.";
+            let text = "One or more of the specified parts could not be found.  The part may not have been \
+                        uploaded, or the specified entity tag may not match the part's entity tag.";
             with_details(error(Code::InvalidPart, text), [("PartNumber", &number.to_string())])
         }
         ObjectError::InvalidPartOrder => {
@@ -134,7 +134,7 @@ pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext
             [(RETRY_AFTER, HeaderValue::from(NOT_ACKNOWLEDGED_S))],
         ),
         ObjectError::Storage(reason) => {
-            tracing::error!(reason, "an object operation met damage");
+            tracing::error!(reason, "an object operation failed with a storage error");
             internal_error()
         }
     }
@@ -168,7 +168,7 @@ fn header_value(text: String) -> HeaderValue {
     HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("")) // all of them are ASCII
 }
 
-/// The error for a body that was not read to its end: the fault that an inner layer recorded, else `seen`.
+/// The error for a body that was not read to its end. It uses the fault recorded in the context, or else `seen`.
 fn body_fault(context: Option<&RequestContext>, seen: BodyFault) -> S3Error {
     let fault = context.and_then(RequestContext::body_fault).cloned().unwrap_or(seen);
     fault_error(&fault)

@@ -1,7 +1,7 @@
 //! The operations of S3, and the one that a request names by its method and sub-resource.
 //!
-//! S3 refuses a method that a resource does not have with 405, independent of the sender. s3s would ignore the
-//! sub-resource: a PUT of a bucket's location would create the bucket, a DELETE of its ACL would delete it.
+//! S3 returns 405 to any sender if a resource does not support the method. s3s would ignore the sub-resource: a PUT of
+//! a bucket's location would create the bucket, a DELETE of its ACL would delete it.
 //!
 //! Invariants: routing does not depend on whether a bucket or key exists. `routes_agree_with_s3s` compares this table
 //! with the routing of s3s, which parses the same request after it was authorised.

@@ -20,7 +20,7 @@ impl Principal {
         &self.identity.account
     }
 
-    /// Every bucket and object is accessible, so no policy has to be read.
+    /// Whether the sender may access every bucket and object, so that no policy has to be read.
     pub(crate) fn is_unlimited(&self) -> bool {
         self.is_admin() && self.session.as_ref().is_none_or(|session| session.policy.is_none())
     }
@@ -36,6 +36,7 @@ impl Principal {
 pub struct SessionLimits {
     /// The session policy; `None` if there is none.
     pub policy: Option<Arc<str>>,
-    /// The long-lived key with which the session ends; `None` in tokens of older versions.
+    /// The long-lived key that the session derives from. The session is valid only while this key is active. `None` in
+    /// tokens of older releases.
     pub source: Option<SourceKey>,
 }

@@ -14,7 +14,7 @@ const ACCESS_KEY_PARAMETER_V2: &str = "AWSAccessKeyId";
 /// Carries the token of a session, in a header or in the query of a presigned URL.
 pub(crate) const TOKEN_HEADER: &str = "x-amz-security-token";
 
-/// The scheme of a signature and its location (header or query), by their names in policies.
+/// The scheme of a request's signature as policies name it, and whether the signature is in the query.
 pub(crate) fn scheme_of<'a>(headers: &'a HeaderMap, uri: &Uri) -> Option<(&'a str, bool)> {
     if let Some(value) = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()) {
         return value.split([' ', '\t']).next().map(|scheme| (scheme, false));

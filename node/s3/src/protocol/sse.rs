@@ -115,7 +115,7 @@ impl Sse {
         self.key(headers, [&SOURCE_ALGORITHM, &SOURCE_KEY, &SOURCE_MD5])
     }
 
-    /// The customer's key of a read or a part, which has no other headers about encryption.
+    /// The customer's key (SSE-C) of a read or a part upload. These requests must have no other encryption headers.
     ///
     /// # Errors
     /// Those of `requested_encryption`; `InvalidArgument` for headers that belong to a write.

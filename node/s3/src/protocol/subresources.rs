@@ -18,9 +18,9 @@ pub(crate) fn names_subresource(uri: &Uri) -> bool {
     pairs.map(|pair| pair.split('=').next().unwrap_or_default()).any(|name| SUBRESOURCES.contains(&name))
 }
 
-/// Accepts a request for a bucket or object itself. S3 ignores unknown parameters; but it also gets new sub-resources,
-/// and a client that names one of them does not mean the object. So a write with an unknown parameter without a value
-/// is refused.
+/// Checks that a request addresses the bucket or object itself, not a sub-resource. S3 ignores unknown parameters. But
+/// an unknown parameter without a value may be a sub-resource that AWS has added recently. A write with such a
+/// parameter is refused, so that it can't replace or delete the object by mistake.
 ///
 /// # Errors
 /// When the query names a sub-resource other than those in `allowed`: `NotImplemented` for an unsupported sub-resource,

@@ -1,4 +1,4 @@
-//! Version ids between the wire and the store, and the read of an object's version without further parameters.
+//! Parses and formats version ids, and builds the request for an unconditional read of one version.
 
 use std::fmt::Display;
 

@@ -15,7 +15,7 @@ use crate::protocol::errors::{invalid_argument, invalid_request, invalid_value, 
 /// Pages of objects hold at most this many keys and prefixes.
 pub(crate) const PAGE_MAX: usize = LIST_PAGE_MAX;
 
-/// First byte of every token, which distinguishes later forms from malformed ones.
+/// The format version in the first byte of every token. It distinguishes future formats from malformed tokens.
 const TOKEN_VERSION: u8 = b'1';
 
 pub(crate) fn bucket_name(text: &str) -> S3Result<BucketName> {
@@ -63,7 +63,7 @@ pub(crate) fn unix_ms(timestamp: &Timestamp) -> u64 {
     (seconds * 1000.0).round().max(0.0) as u64
 }
 
-/// A count from the client: 0..=`max`, reduced to `max`; `max` if absent.
+/// The page size that the client requests, capped at `max`. The default is `max`.
 ///
 /// # Errors
 /// `InvalidArgument` for negative ones.
@@ -167,7 +167,7 @@ pub(crate) fn single<'h>(headers: &'h HeaderMap, name: &HeaderName) -> S3Result<
     }
 }
 
-/// Browsers send ISO-8859-1, libraries UTF-8.
+/// Decodes a header value as UTF-8, which libraries send, or else as ISO-8859-1, which browsers send.
 pub(crate) fn header_text(value: &HeaderValue) -> String {
     let bytes = value.as_bytes();
     let text = std::str::from_utf8(bytes).map(str::to_owned);

@@ -1,9 +1,9 @@
-//! Documents that s3s can't write: with checksums that it does not support, entries in the order of a page, S3's
-//! namespace, and control characters. An operation adds its `Document` to its response, and `codec` sends it as the
+//! Writes the XML documents that s3s can't write: those with newer checksums, interleaved versions and delete markers,
+//! S3's namespace, or control characters. An operation adds its `Document` to its response, and `codec` sends it as the
 //! body.
 //!
-//! Invariants: a parser returns every text unchanged. Control characters are written as references, because a parser
-//! would turn a carriage return into a line feed.
+//! Invariants: the client's XML parser reads every text back unchanged. Control characters are written as character
+//! references, because a parser would turn a carriage return into a line feed.
 
 use std::fmt::{Display, Write as _};
 

@@ -1,6 +1,6 @@
 //! The small bodies: XML documents of DeleteObjects, CompleteMultipartUpload and the bucket settings. They are read to
-//! their end before s3s sees them, within one budget for all, because s3s would read them without a time limit, accept
-//! a DTD and respond 500 to a wrong hash.
+//! their end before s3s sees them, within a shared memory budget, because s3s would read them without a time limit,
+//! accept a DTD and respond 500 to a wrong hash.
 //!
 //! Invariants: all bytes in memory stay within the budget, or are counted in the slots of requests whose sender is not
 //! known yet; a body is passed on only if every digest in the request is correct.
@@ -33,7 +33,7 @@ const BUDGET_WAIT: Duration = Duration::from_secs(5);
 
 /// The SHA-256 hash of a body without bytes.
 const HASH_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-/// The budget divided by this number is reserved for administrators, in addition to the budget for all senders.
+/// Administrators have an additional reserve, whose size is the shared budget divided by this number.
 const RESERVED_PART: usize = 8;
 
 /// Memory for XML bodies, shared by all authenticated requests of a gateway.
@@ -177,7 +177,7 @@ pub(crate) fn check_digests(headers: &HeaderMap, bytes: &[u8]) -> S3Result<()> {
         }
     }
     if let Some(promised) = promised(headers)? {
-        let expected = promised.value.ok_or_else(|| invalid_request("A trailer is for uploads."))?;
+        let expected = promised.value.ok_or_else(|| invalid_request("Only uploads may use a trailer."))?;
         let mut hasher = Hasher::new(promised.algorithm);
         hasher.update(bytes);
         if hasher.finish() != expected {
@@ -310,7 +310,7 @@ mod tests {
             let read = budget.read_unauthenticated(4, &HeaderMap::new(), never, &context).await;
             read.err().unwrap().code().as_str().to_owned()
         };
-        assert_eq!(read().await, "SlowDown", "it has no place");
+        assert_eq!(read().await, "SlowDown", "a request without a slot must be refused");
         let (place, _eviction) = meridian_http_listener::Places::of_requests().enter().unwrap();
         context.set_unauthenticated(place);
         assert_eq!(read().await, "RequestTimeout");

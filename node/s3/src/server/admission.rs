@@ -120,8 +120,8 @@ impl Admission {
     /// The body of an upload, decoded, and verified by its hash or those of its chunks.
     ///
     /// # Errors
-    /// `MissingContentLength` (411) for a body of unknown length with a signed hash, because the client had the whole
-    /// body to compute the hash, and for frames without a decoded length.
+    /// `MissingContentLength` (411) for an `aws-chunked` body without a decoded length. Also for a body with a signed
+    /// hash but no length: a client that has hashed the body knows its length.
     fn upload(
         &self,
         parts: &Parts,
@@ -201,13 +201,13 @@ impl Admission {
     }
 }
 
-/// An empty body has digests too.
+/// Verifies the digests of a request whose body is empty.
 fn check_absent_body(parts: &Parts, kind: BodyKind) -> S3Result<()> {
     match kind {
         BodyKind::Xml => check_digests(&body_headers(parts), b""),
         BodyKind::Ignored | BodyKind::Upload => {
             check_payload_hash(&parts.headers, b"").map_err(|refused| match parts.headers.get(CONTENT_LENGTH) {
-                None if parts.method == Method::PUT => missing_length(), // a body was meant
+                None if parts.method == Method::PUT => missing_length(), // the hash is of a non-empty body
                 _ => refused,
             })
         }
@@ -262,8 +262,8 @@ fn is_percent_encoded(path: &str) -> bool {
     path.match_indices('%').all(|(at, _)| is_hex(path.get(at + 1..at + 3)))
 }
 
-/// Whether a parameter's name has an escape for a character that needs none. s3s decodes it, but a search for the plain
-/// name here would miss it: a version that the guard has to check, or the list of signed headers.
+/// Whether a parameter's name has an escape for a character that needs none. s3s would decode such a name, while the
+/// checks in this crate would miss it. A client could then hide `versionId` or `X-Amz-SignedHeaders` from them.
 fn is_disguised(name: &str) -> bool {
     let is_needless = |digits: &str| {
         let byte = u8::from_str_radix(digits, 16);
@@ -286,7 +286,8 @@ fn missing_length() -> S3Error {
     error(S3ErrorCode::MissingContentLength, "You must provide the Content-Length HTTP header.")
 }
 
-/// Headers about the body: a Complete's checksums are those of the resulting object.
+/// The headers to verify the body with. The checksum headers of CompleteMultipartUpload are removed, because they
+/// describe the resulting object, not the body.
 fn body_headers(parts: &Parts) -> HeaderMap {
     let mut headers = parts.headers.clone();
     if parts.method == Method::POST && query_names(parts).any(|name| name == "uploadId") {
@@ -355,7 +356,7 @@ fn check_signature_form(parts: &Parts, signature_v2: bool) -> S3Result<()> {
     }
 }
 
-/// s3s panics on an invalid day.
+/// Whether a credential has five fields and a date of eight digits. s3s would panic on an invalid date.
 fn is_credential(text: &str) -> bool {
     let mut fields = text.split('/');
     let day = fields.nth(1).unwrap_or_default();
@@ -401,8 +402,9 @@ fn check_digest(headers: &HeaderMap) -> S3Result<()> {
 
 /// `host` and every `x-amz-*` header change what a request means, so the signature must cover all of them.
 ///
-/// A name counts only in the form of the canonical request. A name with other letters or a space, or one whose header
-/// has an unreadable value, might not be covered, and then anyone could add headers to a captured request.
+/// A name in `SignedHeaders` counts only if it is spelled as in the canonical request. The signature might not cover a
+/// name with capitals or spaces, or a header whose value is not UTF-8. Anyone could then add that header to a captured
+/// request.
 fn check_signed(parts: &Parts, signed: &str, exempt: &[&str]) -> S3Result<()> {
     let signed = signed.split(';');
     let is_signed = |wanted: &str| signed.clone().any(|name| name == wanted);

@@ -21,7 +21,7 @@ pub struct S3Config {
     pub domains: Vec<String>,
     pub limits: GatewayLimits,
     pub observer: Option<Arc<dyn RequestObserver>>,
-    /// The entries that every datacenter has; without it no replication status is returned.
+    /// Returns the time up to which every datacenter has all writes; without it no replication status is returned.
     pub durable_everywhere: Option<DurableEverywhere>,
     /// Accepts requests, URLs and forms with Signature Version 2.
     pub signature_v2: bool,
@@ -81,7 +81,8 @@ pub struct GatewayLimits {
     pub handshake_timeout: Duration,
     /// Streams of one HTTP/2 connection.
     pub streams_per_connection_max: u32,
-    /// From the first wait for a request to the end of its headers; also how long an idle connection is kept.
+    /// Time limit for receiving a request's headers, from when the server begins to wait for the request; also how long
+    /// an idle connection is kept.
     pub header_timeout: Duration,
     /// The longest pause within a request's body.
     pub body_idle_timeout: Duration,
@@ -89,11 +90,12 @@ pub struct GatewayLimits {
     pub write_stall_timeout: Duration,
     /// Names and values of one request's headers, in bytes (S3: 8 KiB).
     pub headers_size_max: usize,
-    /// Bytes of one XML body (10,000 parts with checksums, or 1,000 escaped keys, fit).
+    /// Bytes of one XML body. The default is enough for 10,000 parts with checksums, or 1,000 escaped keys.
     pub xml_body_size_max: usize,
     /// Bytes of all XML bodies that are held at once.
     pub xml_bodies_size_max: usize,
-    /// How long a copy or a Complete may run before its response begins, and the interval of the spaces that follow.
+    /// How long a copy or a Complete may run before its response begins, and the interval between the keep-alive spaces
+    /// that are sent after that.
     pub keep_alive_interval: Duration,
     /// How long running requests may continue after a shutdown begins.
     pub shutdown_timeout: Duration,

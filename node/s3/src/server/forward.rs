@@ -4,7 +4,7 @@
 //!
 //! This datacenter only authenticates the sender: a request with an invalid signature is refused, and so is an
 //! anonymous one that the bucket's ACLs and policies here do not allow. Everything else is decided in the other
-//! datacenter, by the same gateway, which receives the request through `ForwardedRequests` and not through a port.
+//! datacenter, by its S3 gateway, which receives the request through `ForwardedRequests` and not through a port.
 //!
 //! The response to a write waits, within a limit, until this datacenter has applied what the other one has written, so
 //! that the client reads its own writes here (read-your-write-anywhere).
@@ -47,7 +47,7 @@ pub trait Forward: Send + Sync + 'static {
     /// Whether `datacenter` is another member of the cluster.
     fn is_other_member(&self, datacenter: DatacenterId) -> bool;
 
-    /// The datacenter that handles all requests instead of this one, which is still copying the metadata of the others.
+    /// The datacenter that handles all requests while this one is still copying the metadata of the others.
     fn stand_in(&self) -> Option<DatacenterId> {
         None
     }
@@ -61,7 +61,7 @@ pub trait Forward: Send + Sync + 'static {
         client: Option<Peer>,
     ) -> Result<Response<ForwardBody>, RemoteError>;
 
-    /// Waits, within a limit, until this datacenter has applied what `origin` has written at these places.
+    /// Waits, within a limit, until this datacenter has applied what `origin` has written at these log positions.
     async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces);
 }
 
@@ -82,13 +82,13 @@ impl Why {
     fn text(self, datacenter: &str, reason: &str) -> String {
         match self {
             Why::Upload => format!(
-                "The upload belongs to datacenter {datacenter}, which can't be reached ({reason}): retry later, send its \
-                 requests to that region, or begin a new upload here."
+                "The upload belongs to datacenter {datacenter}, which can't be reached ({reason}): retry later, \
+                 send its requests to that region, or begin a new upload here."
             ),
             Why::Home => format!(
-                "Only datacenter {datacenter}, the home of this bucket, accepts its writes, and it can't be reached ({reason}). \
-                 This write may have succeeded there. Reads continue here. Retry when the datacenter is back; the \
-                 home can be moved only while it can be reached (meridian bucket set --home)."
+                "Only datacenter {datacenter}, the home of this bucket, accepts its writes, and it can't be \
+                 reached ({reason}). This write may have succeeded there. Reads continue here. Retry when the \
+                 datacenter is back; the home can be moved only while it can be reached (meridian bucket set --home)."
             ),
             Why::Session => format!("Datacenter {datacenter} can't be reached ({reason})."),
             Why::Incomplete => format!(
@@ -179,8 +179,8 @@ pub(crate) async fn forwarded(
         unavailable(text, RETRY_AFTER_S)
     })?;
     let (mut head, body) = response.into_parts();
-    // The header shows whether the body was read to its end there; this node decides itself whether the client's
-    // connection stays open.
+    // The other datacenter sends `Connection` only if it has not read the whole request body. Remove the header,
+    // because this node decides whether the client's connection stays open.
     if head.headers.remove(CONNECTION).is_none() {
         context.set_body_ended();
     }
@@ -191,7 +191,7 @@ pub(crate) async fn forwarded(
             forward.await_written(to, written).await;
             body
         }
-        // The response has begun before its result is known, or comes from an older release.
+        // The header is missing if the response began before its result was known, or comes from an older release.
         None => {
             let forward = Arc::clone(forward);
             let applied = async move { forward.await_written(to, WrittenPlaces::Many).await };

@@ -76,6 +76,6 @@ mod tests {
             assert!(!is_write(method.clone(), uri, key), "{method} {uri}");
         }
         let form = Request::post("/b").header(CONTENT_TYPE, "multipart/form-data; boundary=x").body(()).unwrap();
-        assert!(!super::is_write(&form, ""), "a form is not sent on");
+        assert!(!super::is_write(&form, ""), "a form must not be forwarded");
     }
 }

@@ -1,6 +1,7 @@
 //! Responses that begin before their result is known. A copy, or the completion of an object with thousands of parts,
 //! can take longer than clients and proxies wait for a response. So the head is sent after a while as 200, then a space
-//! at each interval, and finally the document. A later error is sent as that document (S3; the SDKs check for it).
+//! at each interval, and finally the document. If the operation fails after that, the document is the error. S3 does
+//! the same, and the SDKs check for it.
 //!
 //! Invariants: no head is sent before the request was authorised and its document was read
 //! (`RequestContext::set_working`); the work is cancelled with the response's body, like that of other requests whose
@@ -83,7 +84,7 @@ async fn in_time(
     Err(response)
 }
 
-/// The document of an unfinished response, after a space for each `interval`.
+/// A body that sends a space every `interval` until the response is ready, and then its document.
 fn late_document(response: Pending, interval: Duration) -> Body {
     let declaration = stream::once(future::ready(Ok(Bytes::from_static(DECLARATION))));
     let rest = stream::unfold(Some(response), move |response| async move {

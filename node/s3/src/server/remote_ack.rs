@@ -12,7 +12,7 @@ use s3s::{Body, S3Result};
 use crate::protocol::context::RequestContext;
 use crate::protocol::object_errors::object_error;
 
-/// Headers of the replaced response that the error keeps.
+/// Headers that are copied from the successful response to the timeout error.
 const KEPT_HEADERS: [HeaderName; 2] = [ETAG, HeaderName::from_static("x-amz-version-id")];
 
 /// The acknowledgement that a request requires, with its slot among the waiting writes; reads require none.

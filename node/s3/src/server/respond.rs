@@ -50,9 +50,9 @@ use crate::server::remote_ack::{acknowledged, requested_ack};
 use crate::server::unauthenticated::is_proven_by_head;
 
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-request-id");
-/// The second id of S3's responses, which support staff need; here it is the same as the first.
+/// S3's extended request id, for support cases. Here it equals the request id.
 const HOST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-id-2");
-/// The position of the response, for a session that continues in another region (session-waits-for-token).
+/// The causal token of the response, for a session that continues in another region (session-waits-for-token).
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-meridian-token");
 
 /// The position of the request in a distributed trace (W3C).
@@ -191,8 +191,8 @@ impl Responder {
         response
     }
 
-    /// The span of a sampled request. Also notes the trace of a client that this gateway does not sample, so that its
-    /// id is in the access log.
+    /// The span of a sampled request. If this gateway does not sample the request, the client's trace id is still
+    /// recorded for the access log.
     fn begin_span(&self, headers: &HeaderMap, method: &Method, context: &RequestContext) -> Span {
         let client = headers.get(TRACEPARENT_HEADER).and_then(|value| value.to_str().ok()?.parse::<TraceParent>().ok());
         let mut span = self.tracer.request("S3 request", client);
@@ -257,7 +257,7 @@ impl Responder {
         }
     }
 
-    /// Rare requests are boxed, because otherwise every GET would move the memory of their futures.
+    /// Routes a request. The futures of rare requests are boxed; otherwise they would enlarge the future of every GET.
     async fn run(&self, request: Request<RequestBody>, context: &Arc<RequestContext>) -> S3Result<Response<Body>> {
         if let (&Method::OPTIONS, Some(objects)) = (request.method(), self.objects()) {
             context.set_operation("OptionsObject");
@@ -366,7 +366,7 @@ impl Responder {
         self.codec.call(authorized, parts, body, context).boxed().await
     }
 
-    /// The other datacenter that a request belongs to.
+    /// The other datacenter that must handle a request, and the reason.
     fn elsewhere(
         &self,
         forward: &dyn Forward,
@@ -452,9 +452,13 @@ impl Responder {
         let owner = context.principal().map(|principal| principal.identity.id.as_str());
         let latency_us = latency.as_micros() as u64;
         if response.status().is_server_error() {
-            tracing::info!(id, %method, path, operation, owner, status, latency_us, request_bytes, response_bytes, "access");
+            tracing::info!(
+                id, %method, path, operation, owner, status, latency_us, request_bytes, response_bytes, "access"
+            );
         } else {
-            tracing::debug!(id, %method, path, operation, owner, status, latency_us, request_bytes, response_bytes, "access");
+            tracing::debug!(
+                id, %method, path, operation, owner, status, latency_us, request_bytes, response_bytes, "access"
+            );
         }
         if let Some(observer) = &self.observer {
             observer.observe(&RequestReport { operation, status, latency, request_bytes, response_bytes });

@@ -68,7 +68,7 @@ impl S3 for Fake {
         Err(error(S3ErrorCode::NoSuchKey, "none"))
     }
 
-    /// Waits until its source exists; one with the text "broken" fails.
+    /// Waits until the source object exists. Fails if its content is "broken".
     async fn copy_object(
         &self,
         request: S3Request<dto::CopyObjectInput>,
@@ -247,7 +247,8 @@ impl Signed {
     }
 }
 
-/// Signs again with a payload claim that is not a hash, like S3's streaming forms: by the published algorithm.
+/// Signs again with a payload claim that is not a hash, such as those of streaming uploads. It implements the published
+/// algorithm independently.
 fn resign(parts: &mut http::request::Parts, claim: &str, credentials: &Credentials) {
     use s3s::crypto::Checksum as _;
     let hash = |bytes: &[u8]| hex::encode(s3s::crypto::Sha256::checksum(bytes));
@@ -409,7 +410,7 @@ async fn an_error_of_head_has_no_body() {
     let mut client = server.connect().await;
     let response = client.send(Signed::new("").request("HEAD", "/photos/a", &[])).await;
     assert_eq!((response.status, response.body.as_str()), (404, ""));
-    assert_eq!(client.send(get("/photos/a")).await.status, 404, "nothing stood behind the head");
+    assert_eq!(client.send(get("/photos/a")).await.status, 404, "the HEAD response must have no body");
     server.stop().await;
 }
 

@@ -87,8 +87,8 @@ async fn connect(authority: &str, tls: Option<&TlsConnector>) -> Result<SendRequ
     let stream = TcpStream::connect((host, port)).await.with_context(|| format!("connect to {authority}"))?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else { return speak(stream).await };
-    let name = ServerName::try_from(host.to_owned()).with_context(|| format!("{host} is no name of a server"))?;
-    speak(tls.connect(name, stream).await.with_context(|| format!("speak TLS with {authority}"))?).await
+    let name = ServerName::try_from(host.to_owned()).with_context(|| format!("{host} is not a valid server name"))?;
+    speak(tls.connect(name, stream).await.with_context(|| format!("open TLS to {authority}"))?).await
 }
 
 async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<SendRequest<Content>> {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use meridian_sigv4::{PayloadHash, PayloadHasher};
 
-/// The size of the part at the end of each object that is different in each.
+/// The size of the unique part at the end of each object.
 const OWN_SIZE_MAX: u64 = 64 << 10;
 
 /// A multiplicative hash: visits objects in an order without locality.

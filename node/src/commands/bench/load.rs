@@ -32,7 +32,7 @@ pub struct Endpoints {
     pub credentials: Credentials,
     /// The endpoint of the blob API, if there is one.
     pub rest: Option<String>,
-    /// The authorities that `https` endpoints are verified with.
+    /// The TLS configuration, with the CA certificates that verify `https` endpoints.
     pub tls: Arc<ClientConfig>,
 }
 
@@ -43,7 +43,7 @@ pub struct Volume {
     pub size: u64,
     pub objects: u64,
     pub clients: u32,
-    /// The duration of reads and of the mix.
+    /// The duration of the read workloads and of the mixed workload.
     pub duration: Duration,
 }
 
@@ -225,7 +225,7 @@ impl Client {
         let complete =
             listed.len() == wanted && listed.iter().zip(number + 1..).all(|(listed, number)| *listed == key(number));
         if !complete {
-            bail!("a page has {} keys, {wanted} in order were expected", listed.len());
+            bail!("a page has {} keys; expected {wanted} consecutive keys", listed.len());
         }
         Ok((response.body.len() as u64, true))
     }

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 const SYNCS: usize = 200;
 const LARGE_BYTES: usize = 4 << 20;
-/// The same amount as the server writes for large objects by default, so that the page cache grows as much as for the
-/// server. That growth is the largest cost if a host allocates a virtual machine's memory page by page.
+/// The probe writes as many bytes as `large-put` does by default, so that the page cache grows equally for both. On a
+/// virtual machine whose host allocates memory on demand, that growth is the largest cost.
 const LARGE_WRITES: usize = 64;
 
 #[derive(Debug, Clone, Copy, Serialize)]

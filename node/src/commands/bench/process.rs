@@ -19,7 +19,7 @@ pub fn cpu_of(process: u32) -> Result<Duration> {
     let path = format!("/proc/{process}/stat");
     let stat = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     // Fields 14 and 15, counted after the command's closing bracket.
-    let behind = stat.rsplit_once(')').context("a process has a command")?.1;
+    let behind = stat.rsplit_once(')').context("parse the stat file of a process")?.1;
     let fields: Vec<&str> = behind.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).context("read its ticks");
     Ok(Duration::from_millis((ticks(11)? + ticks(12)?) * TICK_MS))

@@ -221,8 +221,8 @@ impl Report {
 
     fn conditions(&self) -> String {
         format!(
-            "{}, {} cores, load {:.1}; {} build {}. {} objects of {}, {} clients; {} of {}, {} clients. fdatasync of 4 KiB: {:.0} µs (p50); \
-             4 MiB appends with fdatasync: {}/s.",
+            "{}, {} cores, load {:.1}; {} build {}. {} objects of {}, {} clients; {} of {}, {} clients. \
+             fdatasync of 4 KiB: {:.0} µs (p50); 4 MiB appends with fdatasync: {}/s.",
             self.machine,
             self.cores,
             self.load_average,
@@ -248,7 +248,7 @@ impl Report {
         if let Some(storage) = &self.storage {
             let _ = writeln!(
                 text,
-                "Disk: {} and {} of write-ahead logs; {:.0} bytes beyond the data an object.",
+                "Disk: {} and {} of write-ahead logs; {:.0} bytes beyond the data per object.",
                 short_bytes(storage.disk.bytes - storage.disk.wal_bytes),
                 short_bytes(storage.disk.wal_bytes),
                 storage.beyond_data_bytes_per_object,

@@ -86,7 +86,7 @@ impl Target {
         &self.processes
     }
 
-    /// The data directory of the server, if it was started for the run.
+    /// The disk usage of the server, if it was started for the run.
     pub fn disk(&self) -> Result<Option<Disk>> {
         self.hosted.as_ref().map(|hosted| disk_of(hosted.directory.path())).transpose()
     }
@@ -99,7 +99,7 @@ impl Target {
     }
 }
 
-/// The authorities given on the command line.
+/// The CA certificates from `--ca-file`.
 fn named_ca(connection: &ConnectionArgs) -> Result<Option<String>> {
     connection.ca_file.as_deref().map(read_ca).transpose()
 }

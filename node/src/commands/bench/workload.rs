@@ -2,24 +2,24 @@
 
 use clap::ValueEnum;
 
-/// One workload. Those over blobs need a cluster with the blob API at its REST port.
+/// One workload. The blob workloads need a cluster that serves the blob API on its REST port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
-    /// S3 PUT of every object of `--size` once.
+    /// One S3 PUT per object; each object has `--size` bytes.
     Put,
-    /// S3 GET of them.
+    /// S3 GET of the objects that `put` wrote.
     Get,
     /// Three PUTs to seven GETs.
     Mixed,
-    /// S3 LIST pages of 1,000.
+    /// S3 LIST with pages of 1,000 keys.
     List,
-    /// S3 PUT of `--large-size`, by `--large-clients`.
+    /// S3 PUT of objects of `--large-size` bytes, from `--large-clients` clients.
     LargePut,
-    /// S3 GET of them.
+    /// S3 GET of the objects that `large-put` wrote.
     LargeGet,
-    /// `/dir/assign` and POST of every blob of `--size` once, without an S3 index row.
+    /// One `/dir/assign` and one POST per blob of `--size` bytes. No S3 index row is written.
     BlobPut,
-    /// GET of them by fid.
+    /// GET by fid of the blobs that `blob-put` wrote.
     BlobGet,
 }
 

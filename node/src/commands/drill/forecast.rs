@@ -6,7 +6,7 @@ use meridian_replication::{Health, ReplicationStatus, short_bytes, short_duratio
 use meridian_rest::BucketInfo;
 use serde::{Deserialize, Serialize};
 
-/// The most buckets that a sentence names.
+/// Maximum number of bucket names in one sentence.
 const NAMES_MAX: usize = 20;
 
 /// Field names are part of the API.
@@ -20,7 +20,7 @@ pub struct Forecast {
     pub is_degraded: bool,
     /// Acknowledged writes that no other datacenter has completely; an upper bound.
     pub writes_without_copy: u64,
-    /// Bytes that no other datacenter stores, by their replica code.
+    /// Bytes whose replica code requires no copy in another datacenter.
     pub unmirrored_bytes: u64,
     /// Buckets whose writes are refused everywhere else, because the datacenter is their home.
     pub homes: Vec<String>,
@@ -45,7 +45,7 @@ impl Forecast {
         let mut expected = vec![
             format!("Clients of {others} read and write as before. What {lost} writes meanwhile arrives later."),
             match is_silent {
-                true => format!("{lost} does not respond already. If it runs, its clients are still served."),
+                true => format!("{lost} is already unreachable. If it is running, its clients are still served."),
                 false => {
                     format!("Clients of {lost} are still served: its links are closed, not its ports for clients.")
                 }
@@ -74,7 +74,8 @@ impl Forecast {
                 let alone =
                     if bytes > 0 { format!(", and {} that only it stores", short_bytes(bytes)) } else { String::new() };
                 format!(
-                    "If {lost} were lost now, at most {writes} acknowledged writes of {behind} would be lost{alone}."
+                    "If {lost} were lost now, at most {writes} acknowledged writes from the last {behind} would be \
+                     lost{alone}."
                 )
             }
         });
@@ -83,7 +84,7 @@ impl Forecast {
     }
 }
 
-/// How far the most advanced other datacenter is behind, bytes included.
+/// The smallest replication lag from `lost` to any other datacenter, for metadata and object bytes.
 pub fn lag(lost: &str, status: &ReplicationStatus) -> Option<u64> {
     status.lag.iter().filter(|cell| cell.from == lost).filter_map(|cell| cell.durable_ms).min()
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_replication::{DrillPlace, DrillPosition, DrillWrite};
 use serde::{Deserialize, Serialize};
 
-/// The most lost writes that a report lists. All are counted.
+/// Maximum number of lost writes that a report lists. All are counted.
 const LISTED_MAX: usize = 100_000;
 
 /// The data that the survivors have together.
@@ -60,7 +60,7 @@ pub fn doubtful_from(positions: &[DrillPosition]) -> Vec<DrillPlace> {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Losses {
     pub writes: u64,
-    /// Different keys among those that are listed.
+    /// The number of distinct keys in `listed`.
     pub objects: u64,
     pub bytes: u64,
     /// When the oldest and the newest write were acknowledged, in milliseconds since the Unix epoch.

@@ -11,7 +11,7 @@ use super::forecast::Forecast;
 use super::losses::Losses;
 use super::traffic::Refusals;
 
-/// The most lost writes that the Markdown shows.
+/// Maximum number of lost writes that the Markdown shows.
 const LOST_SHOWN_MAX: usize = 100;
 
 /// Field names are part of the API. Times are in milliseconds since the Unix epoch, by the clock of the machine that
@@ -46,11 +46,11 @@ pub struct DrillResult {
     pub losses: Losses,
     /// One for each datacenter.
     pub datacenters: Vec<DatacenterResult>,
-    /// The longest time by which the survivors were behind the datacenter, by its last report.
+    /// The largest replication lag of the survivors, according to the last report of the disconnected datacenter.
     pub behind_ms_max: u64,
     /// From the opening of the links until every datacenter had every write; `None`: not within an hour.
     pub caught_up_after_ms: Option<u64>,
-    /// Concurrent writes of both sides, of which the older ones lost.
+    /// The number of conflicts between writes on the two sides of the cut. In each, the older write lost.
     pub conflicts: u64,
     pub samples: Vec<Sample>,
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const METRIC: &str = "meridian_requests_total{";
 /// Operations of the REST port that clients of files and blobs use.
 const CLIENT_OPERATIONS: [&str; 6] = ["files", "blob-read", "blob-write", "blob-delete", "blob-assign", "blob-lookup"];
-/// Statuses from here on mean that the cluster could not serve the request.
+/// This HTTP status and higher ones mean that the cluster could not serve the request.
 const REFUSED_FROM: u16 = 500;
 
 /// Requests by gateway, operation and status.

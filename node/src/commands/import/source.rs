@@ -20,12 +20,13 @@ use crate::tls_client::read_ca;
 
 /// Settings that both stores have, in the order in which they are set.
 const SETTINGS: [&str; 7] = ["versioning", "object-lock", "policy", "cors", "tagging", "encryption", "lifecycle"];
-/// Settings that name other systems, and how to recognise that they are set.
+/// Settings that are not imported because they refer to other systems: the name, the XML text that shows that the
+/// setting is in use, and a description.
 const LEFT_OUT: [(&str, &str, &str); 2] = [
     ("notification", "Configuration>", "its notifications: their targets belong to the other store"),
     ("replication", "<Rule>", "its replication to another store"),
 ];
-/// Objects that are read to measure the speed, and for how long.
+/// Limits of the speed measurement: objects in total, concurrent reads, and duration.
 const SAMPLES_MAX: usize = 64;
 const SAMPLES_AT_ONCE: usize = 16;
 const SAMPLE_TIME: Duration = Duration::from_secs(5);
@@ -178,7 +179,7 @@ async fn left_out(source: &Source, bucket: &str) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for (setting, mark, what) in LEFT_OUT {
         match source.text("", setting).await {
-            // An empty configuration has no such element inside.
+            // An empty configuration has only its outer element, which accounts for at most two matches.
             Ok(text) if text.matches(mark).count() > 2 || (mark == "<Rule>" && text.contains(mark)) => {
                 found.push(format!("{bucket}: {what}"));
             }

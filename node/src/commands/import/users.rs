@@ -107,7 +107,7 @@ impl Creation<'_> {
         let (denying, allowing): (Vec<&String>, Vec<&String>) = user.policies.iter().partition(|name| denies(name));
         for policy in denying {
             if !self.policy(&path, policy).await {
-                self.left_out.push(format!("rights of user {}: policy {policy} can't restrict them", user.name));
+                self.left_out.push(format!("rights of user {}: Deny policy {policy} was not attached", user.name));
                 return Ok(());
             }
         }

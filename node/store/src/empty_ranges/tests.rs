@@ -1,5 +1,5 @@
 //! Compares scans with a model that has no ranges, and counts what scans pass. In tests a range is recorded after four
-//! passed rows, and few are kept, so that all of it happens often.
+//! passed rows, and only a few ranges are kept, so that ranges are often recorded and evicted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -108,7 +108,7 @@ fn scans_stay_in_their_range_and_seek_in_both_directions() {
     assert_eq!(walk(true, "b", "e", None), "dcb");
     assert_eq!(walk(false, "", "z", Some(("a", "cc"))), "ade");
     assert_eq!(walk(true, "", "z", Some(("e", "cc"))), "ecba");
-    assert_eq!(walk(false, "", "z", Some(("c", "a"))), "abcde", "a seek back is a step");
+    assert_eq!(walk(false, "", "z", Some(("c", "a"))), "abcde", "a backward seek must act like `Next`");
     assert_eq!(walk(false, "", "z", Some(("c", "zz"))), "abc");
     assert_eq!(walk(true, "b", "z", Some(("d", "a"))), "ed");
     assert_eq!(walk(false, "", "z", Some(("b", "stop"))), "ab");
@@ -161,7 +161,7 @@ fn one_sync_serves_all_waiting_commits_and_none_runs_when_idle() {
     }
     assert_eq!(syncs.load(Ordering::SeqCst), 2);
     store.commit(ONE, &writes(&[("b", Some("1"))])).unwrap();
-    assert_eq!(syncs.load(Ordering::SeqCst), 2, "a write alone syncs nothing");
+    assert_eq!(syncs.load(Ordering::SeqCst), 2, "a write alone must not trigger a sync");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_failed_sync_permanently_fails_the_store() {
     broken.store(true, Ordering::SeqCst);
     assert!(matches!(wait_for_sync(&store), Err(StoreError::Failed { .. })));
     broken.store(false, Ordering::SeqCst);
-    assert!(matches!(wait_for_sync(&store), Err(StoreError::Failed { .. })), "no retry (failed-sync-is-final)");
+    assert!(matches!(wait_for_sync(&store), Err(StoreError::Failed { .. })), "must stay failed (failed-sync-is-final)");
     assert!(matches!(store.commit(ONE, &writes(&[("a", None)])), Err(StoreError::Failed { .. })));
     assert!(store.check().is_err() && store.stats().failed);
 }
@@ -194,12 +194,12 @@ fn snapshot_installation_replaces_the_state_atomically() {
         assert!(matches!(store.install(ONE), Err(StoreError::InstallBusy { .. })));
         install.put(b"shared", b"2").unwrap();
         install.put(b"zz", &vec![b'x'; 3 << 20]).unwrap();
-        assert_eq!(rows(&store.view(ONE)), rows(&before), "nothing shows before the end");
+        assert_eq!(rows(&store.view(ONE)), rows(&before), "new rows must be invisible before `finish`");
         install.finish(|extra| extra.put(Column::Log, ONE, b"applied", &[round])).unwrap();
         assert_eq!(rows(&store.view(ONE)).len(), 2);
         assert_eq!(store.live(ONE).get(b"shared").unwrap().unwrap(), "2");
         assert_eq!(store.view(ONE).get(b"old").unwrap(), None);
-        assert_eq!(rows(&before)[0], "old=1", "a view from before keeps its state");
+        assert_eq!(rows(&before)[0], "old=1", "an older view must keep its state");
         assert_eq!(rows(&store.view(TWO)), ["other=1"]);
         assert_eq!(store.get(Column::Log, ONE, b"applied").unwrap().unwrap(), &[round][..]);
     }
@@ -230,7 +230,7 @@ fn an_interrupted_snapshot_installation_keeps_the_old_state() {
     let slot = engine::Slot::Second.prefix(ONE);
     let mut leftovers = crashed.inner.engine.database.raw_iterator_cf(crashed.inner.engine.handle(Column::State));
     leftovers.seek(slot);
-    assert!(!leftovers.key().is_some_and(|key| key.starts_with(&slot)), "its rows are gone");
+    assert!(!leftovers.key().is_some_and(|key| key.starts_with(&slot)), "the unused slot must be empty");
     let install = crashed.install(ONE).unwrap();
     install.finish(|_| ()).unwrap();
     assert!(rows(&crashed.view(ONE)).is_empty());
@@ -270,7 +270,8 @@ fn lookups_in_a_large_table_do_not_read_the_whole_filter() {
         store.write(batch).unwrap();
     }
     let engine = &store.inner.engine;
-    let mut anew = CompactOptions::default(); // tables that are only moved keep what was pinned of them
+    // Force a rewrite. A table that is only moved to another level keeps its pinned filter blocks.
+    let mut anew = CompactOptions::default();
     anew.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     engine.database.compact_range_cf_opt(engine.handle(Column::State), None::<&[u8]>, None::<&[u8]>, &anew);
 

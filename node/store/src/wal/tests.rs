@@ -51,7 +51,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A closed store of `synced` rows, each synced, and `more` rows that only the close has synced.
+/// Creates and closes a store. The first `synced` rows are synced one by one; `more` further rows are synced only by
+/// the close.
 fn closed_store(directory: &Path, synced: u32, more: u32) -> PathBuf {
     let path = directory.join("store");
     let store = Store::open(&path, &memory()).unwrap();
@@ -112,10 +113,10 @@ fn a_torn_tail_is_truncated_and_a_prefix_of_the_rows_remains() {
     for missing in [1, 6, 8, 40, 60, 900, 1100, 70_000] {
         let kept = open_with_log(&path, directory.path(), &log[..log.len() - missing]).unwrap();
         assert!(kept <= before, "{missing} bytes missing: {kept} rows");
-        assert!(kept >= 2, "rows that a mark covers are there");
+        assert!(kept >= 2, "rows that a mark covers were lost");
         before = kept;
     }
-    assert!(before < 5, "the cuts reached a row");
+    assert!(before < 5, "no cut was long enough to remove a row");
 }
 
 #[test]
@@ -192,7 +193,7 @@ fn damage_at_the_end_of_an_older_log_prevents_opening() {
     assert!(matches!(check_and_cut(&path), Err(StoreError::WalDamaged { .. })));
     fs::write(&newer, b"").unwrap();
     check_and_cut(&path).unwrap();
-    assert!(fs::metadata(&older).unwrap().len() < length - 3, "with an empty log behind it, it is the end");
+    assert!(fs::metadata(&older).unwrap().len() < length - 3, "the torn end before an empty log was not cut");
     assert_eq!(rows_kept(&Store::open(&path, &memory()).unwrap()), 2);
 }
 
@@ -202,7 +203,7 @@ fn truncation_always_ends_after_a_complete_record() {
     let path = closed_store(directory.path(), 2, 0);
     let log = fs::read(last_log(&path)).unwrap();
     let ends = record_ends(directory.path(), &log);
-    assert!(ends.len() >= 4, "format row, two rows, marks: {ends:?}");
+    assert!(ends.len() >= 4, "expected the format row, two rows and marks: {ends:?}");
     assert_eq!(*ends.last().unwrap(), log.len() as u64);
 }
 

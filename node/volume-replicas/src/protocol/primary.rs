@@ -103,7 +103,7 @@ pub struct Primary {
 impl Primary {
     /// `durable` is the length of the local file, of which `committed` bytes are known to be on all replicas.
     pub fn new(secondaries: impl IntoIterator<Item = NodeId>, durable: u64, committed: u64) -> Self {
-        assert!(committed <= durable, "what is committed is durable");
+        assert!(committed <= durable, "the committed length exceeds the durable length");
         let link = |node| (node, Link { begun: false, attempt: 0, acknowledged: 0, sent: 0 });
         let links = secondaries.into_iter().map(link).collect();
         Self { phase: Phase::Beginning, links, durable, committed, in_flight: VecDeque::new() }
@@ -143,8 +143,8 @@ impl Primary {
             }
             Event::Begun { node, attempt, end } => self.begun(node, attempt, end, effects),
             Event::Placed { end } => {
-                assert!(self.phase == Phase::Open, "batches are placed while there is room");
-                assert!(end > self.in_flight.back().copied().unwrap_or(self.durable), "batches follow one another");
+                assert!(self.phase == Phase::Open, "a batch was placed while the volume was not open");
+                assert!(end > self.in_flight.back().copied().unwrap_or(self.durable), "a batch is out of order");
                 self.in_flight.push_back(end);
                 // The secondaries come first, so that all replicas write at the same time.
                 let committed = self.committed;
@@ -155,7 +155,7 @@ impl Primary {
                 effects.push(Effect::Write { to: end });
             }
             Event::Synced { end } => {
-                assert!(end > self.durable, "the end of a file moves forward");
+                assert!(end > self.durable, "a sync did not advance the durable end");
                 self.durable = end;
                 self.commit(effects);
             }
@@ -342,11 +342,11 @@ mod tests {
         run(&mut primary, Event::Placed { end: 200 });
         let lost = Event::SessionLost { node: A, attempt: 1 };
         assert_eq!(run(&mut primary, lost.clone()), [Effect::Begin { node: A, attempt: 2 }]);
-        assert_eq!(run(&mut primary, lost), [], "the other batch's refusal says nothing new");
+        assert_eq!(run(&mut primary, lost), [], "a second refusal of the same attempt must be ignored");
         let effects = run(&mut primary, Event::Begun { node: A, attempt: 2, end: 100 });
         assert_eq!(effects, [Effect::Send { node: A, attempt: 2, to: 200, committed: 64 }]);
         run(&mut primary, Event::SessionLost { node: A, attempt: 2 });
         let effects = run(&mut primary, Event::Begun { node: A, attempt: 3, end: 64 });
-        assert!(matches!(&effects[..], [Effect::Fail { .. }]), "acknowledged bytes are gone there");
+        assert!(matches!(&effects[..], [Effect::Fail { .. }]), "losing acknowledged bytes must fail the volume");
     }
 }

@@ -179,7 +179,7 @@ mod tests {
         assert_eq!((decision.length, decision.complete), (300, vec![NodeId(2)]));
         assert_eq!((decision.failed[0].0, decision.silent), (NodeId(1), vec![NodeId(3)]));
         let decision = decide([report(100, 64), report(300, 64), cut()], 250).unwrap();
-        assert_eq!(decision.length, 300, "a mirror knew better");
+        assert_eq!(decision.length, 300, "a replica shorter than a mirror must be ignored");
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! Simulates the three cores with crashes, partitions, reordered messages and a wiped disk: bytes that were
-//! acknowledged or read are never lost, and replicas end byte-identical.
+//! Simulates the primary, secondary and sealing state machines (the cores) with crashes, partitions, reordered messages
+//! and a wiped disk: bytes that were acknowledged or read are never lost, and replicas end byte-identical.
 //!
-//! A byte is a number that is written once in the whole run. Disks keep synced bytes, and randomly keep or lose the
-//! write in progress; a replica's committed length may decrease at a crash. Messages are delivered in any order,
-//! including those of earlier processes; the sender of a lost message notices it some time later. `chaos` runs the same
-//! cores with planted bugs to show that these checks find them.
+//! Each simulated byte is a unique number. Disks keep synced bytes, and randomly keep or lose the write in progress; a
+//! replica's committed length may decrease at a crash. Messages are delivered in any order, including those of earlier
+//! processes; the sender of a lost message notices it some time later. `chaos` runs the same cores with planted bugs to
+//! show that these checks find them.
 
 use meridian_types::{Epoch, NodeId};
 
@@ -46,7 +46,8 @@ enum Core {
 
 struct Node {
     core: Core,
-    /// Counts restarts: messages to an earlier process are lost.
+    /// Incremented at each start and crash, so it is even while the node is down. Messages to an earlier process are
+    /// lost.
     life: u64,
     file: Option<File>,
     /// The write in progress: its offset and bytes.
@@ -344,7 +345,7 @@ impl World {
         let node = &mut self.nodes[at as usize];
         let Some((offset, bytes)) = node.writing.take() else { return };
         let file = node.file.as_mut().expect("a write has its file");
-        assert_eq!(offset, file.data.len() as u64, "a batch is written at the end");
+        assert_eq!(offset, file.data.len() as u64, "a batch was not written at the end of the file");
         file.data.extend(bytes);
         let end = file.data.len() as u64;
         if at == PRIMARY {
@@ -469,7 +470,7 @@ impl World {
         }
         for file in &files {
             let common = file.data.len().min(length);
-            assert_eq!(file.data[..common], ended[0].data[..common], "a short replica is another beginning");
+            assert_eq!(file.data[..common], ended[0].data[..common], "a short replica is not a prefix of the rest");
         }
         let acknowledged = &self.acknowledged;
         assert!(ended[0].data.starts_with(acknowledged), "acknowledged bytes are lost");

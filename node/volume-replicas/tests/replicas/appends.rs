@@ -51,7 +51,7 @@ async fn secondaries_learn_the_committed_length_without_further_appends() {
         changed.changed().await.unwrap();
     }
     assert_eq!(volumes.role(volume(1)), Some(ReplicaRole::Secondary));
-    assert_eq!(volumes.read(fid(1, 1), 0..100).await.unwrap(), content(1, 100), "its own replica serves it now");
+    assert_eq!(volumes.read(fid(1, 1), 0..100).await.unwrap(), content(1, 100), "the secondary must serve it");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,15 +60,15 @@ async fn a_primary_knows_the_outcome_of_its_own_writes_until_it_restarts() {
     cluster.create(1).await;
     let unknown = |cluster: &Cluster| cluster.replicas(P).with_unknown_writes(&[volume(1)]);
     cluster.append(P, 1, 1, 100).await.unwrap();
-    assert_eq!(unknown(&cluster), [], "the caller has the result");
+    assert_eq!(unknown(&cluster), [], "the outcome of a local append must be known");
     cluster.append(S, 1, 2, 100).await.unwrap();
-    assert_eq!(unknown(&cluster), [volume(1)], "only the other node knows what becomes of the needle");
-    assert_eq!(unknown(&cluster), [], "nothing failed since");
+    assert_eq!(unknown(&cluster), [volume(1)], "the outcome of a forwarded append must be unknown");
+    assert_eq!(unknown(&cluster), [], "a volume must be reported only once");
     cluster.replicas(P).write_is_unknown(volume(1));
     assert_eq!(unknown(&cluster), [volume(1)]);
     cluster.kill(P).await;
     cluster.boot(P).await;
-    assert_eq!(unknown(&cluster), [volume(1)], "it does not know what failed before");
+    assert_eq!(unknown(&cluster), [volume(1)], "outcomes from before a restart must be unknown");
 }
 
 /// A secondary learns up to 100 ms after the write that the needle is committed. A delete before that must not miss it.
@@ -118,7 +118,7 @@ async fn one_sync_per_replica_completes_all_waiting_appends_in_order() {
     ends.sort_unstable();
     ends.dedup();
     assert_eq!(ends.len(), 201);
-    assert_eq!((primary.pending(), secondary.pending()), (1, 1), "the planned faults were not reached");
+    assert_eq!((primary.pending(), secondary.pending()), (1, 1), "too many syncs: a planned fault was reached");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,7 +161,7 @@ async fn replicas_restarted_while_idle_accept_appends() {
             cluster.kill(node).await;
             cluster.boot(node).await;
             let unproven = cluster.replicas(S).read(fid(1, key), 0..500).await.unwrap();
-            assert_eq!(unproven, content(key, 500), "acknowledged bytes read on");
+            assert_eq!(unproven, content(key, 500), "acknowledged bytes must stay readable");
         }
     }
     assert_eq!(cluster.failed(1), None);
@@ -211,7 +211,7 @@ async fn reads_skip_an_unresponsive_replica() {
     assert_eq!(gateway.read(fid(1, 1), 70_000..190_000).await.unwrap(), content(1, 200_000).slice(70_000..190_000));
     assert_eq!(gateway.needle_size(fid(1, 1)).await.unwrap(), 200_000);
     assert!(gateway.read(fid(1, 2), 0..1).await.unwrap_err().is_no_such_needle());
-    assert!(begun.elapsed().as_secs() < 5, "it waited for the silent one");
+    assert!(begun.elapsed().as_secs() < 5, "the read waited for the unresponsive replica");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

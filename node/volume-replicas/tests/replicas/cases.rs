@@ -85,8 +85,8 @@ async fn secondary_killed_during_an_append() {
     end_well(cluster, T).await;
 }
 
-/// A primary that was killed with needles in flight, and restarted: they are durable on its disk, and it does not know
-/// whether the others have them. Returns the timestamp up to which its volume has to be closed.
+/// Kills the primary with needles in flight, and restarts it. The needles are durable on its disk, but it does not know
+/// whether the other replicas have them. Returns the timestamp up to which its volume has to be closed.
 async fn with_something_in_flight(cluster: &mut Cluster, is_everywhere: bool) -> meridian_types::Timestamp {
     cluster.nodes[&T].disk.stall(".data");
     let lost = appending(cluster.replicas(P), 50, 9000);
@@ -110,12 +110,12 @@ async fn with_something_in_flight(cluster: &mut Cluster, is_everywhere: bool) ->
     cluster.boot(P).await;
     cluster.boot(T).await;
     let state = cluster.replicas(P).state(volume(1)).unwrap();
-    assert!(state.durable > state.committed && state.unsettled, "nobody may take it for one that has lost bytes");
+    assert!(state.durable > state.committed && state.unsettled, "the primary must be marked as unsettled");
     let now = crate::cluster::clock().wall();
     cluster.replicas(P).close_through(now);
     assert!(
         cluster.replicas(P).state(volume(1)).unwrap().closed < now,
-        "what is in flight may still count (closed-before-watermark)"
+        "a timestamp was closed although needles in flight may still commit (closed-before-watermark)"
     );
     now
 }
@@ -128,7 +128,7 @@ async fn a_restarted_primary_settles_pending_appends_by_itself() {
     replicas.resume(volume(1)).unwrap();
     let mut changed = replicas.volumes().changed();
     let closed = changed.wait_for(|_| replicas.state(volume(1)).unwrap().closed >= wanted);
-    tokio::time::timeout(Duration::from_secs(20), closed).await.expect("it is closed").unwrap();
+    tokio::time::timeout(Duration::from_secs(20), closed).await.expect("the timestamp was not closed").unwrap();
     let state = replicas.state(volume(1)).unwrap();
     assert!(state.durable == state.committed && !state.unsettled);
     cluster.append(S, 1, 51, 10).await.unwrap();
@@ -149,9 +149,9 @@ async fn a_restarted_primary_fails_a_volume_whose_replicas_differ() {
     let mut cluster = started().await;
     with_something_in_flight(&mut cluster, false).await;
     cluster.replicas(P).resume(volume(1)).unwrap();
-    // This wait is bounded, unlike an append, which never happens here.
+    // The primary must report the failure by itself, without an append.
     let ended = cluster.wait_for_report_of(1, "bytes where");
-    tokio::time::timeout(Duration::from_secs(20), ended).await.expect("it is reported");
+    tokio::time::timeout(Duration::from_secs(20), ended).await.expect("the volume was not reported as failed");
     end_well(cluster, S).await;
 }
 
@@ -165,8 +165,8 @@ async fn node_killed_during_a_seal() {
     cluster.kill(P).await;
     cluster.kill(T).await;
     cluster.boot(P).await;
-    assert!(cluster.append(P, 1, 60, 10).await.unwrap_err().take_another(), "a fence outlives a restart");
-    assert_eq!(cluster.seal(S, 1).await.unwrap(), decision.length, "the next leader decides the same");
+    assert!(cluster.append(P, 1, 60, 10).await.unwrap_err().take_another(), "a fence must survive a restart");
+    assert_eq!(cluster.seal(S, 1).await.unwrap(), decision.length, "the next leader chose another length");
     cluster.kill(S).await; // after the decision, before or after its end
     cluster.boot(S).await;
     cluster.boot(T).await;
@@ -188,7 +188,7 @@ async fn a_partitioned_primary_acknowledges_nothing_once_fenced() {
     let (late, later) = (late.await.unwrap(), later.await.unwrap());
     assert!(later.is_err(), "a fenced primary has acknowledged");
     if let Ok(appended) = late {
-        assert!(appended.end_offset <= length, "acknowledged behind the end");
+        assert!(appended.end_offset <= length, "an append beyond the sealed length was acknowledged");
         cluster.acknowledged.push((1, 50, 9000));
     }
     cluster.nodes[&P].port.cut(false);
@@ -209,7 +209,8 @@ async fn appends_time_out_if_a_secondary_is_unresponsive() {
     end_well(cluster, P).await;
 }
 
-/// With a timeout of 20 s for secondaries that no other node can replace.
+/// The append must fail well before the timeout of 20 s, which applies only to secondaries that no other node can
+/// replace.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_secondary_is_replaced_if_another_node_is_available() {
     let mut cluster = started().await;
@@ -274,7 +275,7 @@ async fn an_interrupted_copy_does_not_count_as_a_replica_and_resumes() {
     assert!(state.filling && !state.sealed && state.durable > VOLUME_HEADER_SIZE);
     let epoch = cluster.placement(1).epoch;
     let decision = cluster.replicas(P).seal(volume(1), epoch, 0).await.unwrap();
-    assert_eq!(decision.complete, [P, S], "a half-made copy counts");
+    assert_eq!(decision.complete, [P, S], "an unfinished copy must not count as complete");
     cluster.kill(T).await;
     cluster.boot(T).await;
     assert!(cluster.replicas(T).state(volume(1)).unwrap().durable >= state.durable);
@@ -288,13 +289,13 @@ async fn full_disk_on_any_replica() {
         let mut cluster = started().await;
         cluster.nodes[&node].disk.plan(Fault::NoSpace { bytes: 20 }, ".data", 0);
         assert!(cluster.append(P, 1, 50, 5000).await.unwrap_err().take_another());
-        assert!(cluster.append(P, 1, 51, 5000).await.unwrap_err().take_another(), "an offset is not written twice");
+        assert!(cluster.append(P, 1, 51, 5000).await.unwrap_err().take_another(), "an offset was reused");
         cluster.wait_for_report(1).await;
         end_well(cluster, T).await;
     }
 }
 
-/// Nothing was sent yet, so that no offset has two contents: the volume stays open.
+/// The primary refuses the append before it sends anything. No offset can get two contents, so the volume stays open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_nearly_full_primary_refuses_appends_and_keeps_the_volume_open() {
     let cluster = started().await;
@@ -324,7 +325,7 @@ async fn failed_sync_on_any_replica() {
         let epoch = cluster.begin_seal(1);
         let decision = cluster.replicas(T).seal(volume(1), epoch, 0).await.unwrap();
         assert!(!decision.complete.contains(&node));
-        assert!(cluster.append(P, 2, 51, 10).await.unwrap_err().take_another(), "another volume of that disk");
+        assert!(cluster.append(P, 2, 51, 10).await.unwrap_err().take_another(), "other volumes must fail too");
         cluster.kill(node).await; // the disk works again after the restart, and the bytes are still there
         cluster.boot(node).await;
         cluster.seal(T, 2).await.unwrap();

@@ -174,7 +174,7 @@ impl Cluster {
         self.directory.path().join(format!("node-{node}"))
     }
 
-    /// A handle as `node` that serves nothing: for calls with another identity or epoch.
+    /// A client that claims to be `node` and serves no requests. It is used for calls with another identity or epoch.
     pub fn stranger(&self, node: NodeId, identity: Identity, cluster: ClusterId) -> Replicas {
         let directory = tempfile::tempdir().unwrap();
         let volumes = VolumeSet::open(directory.path(), RealDisk::new(), clock()).unwrap();

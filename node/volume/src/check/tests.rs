@@ -49,7 +49,8 @@ async fn filled(disk: Arc<dyn Disk>, is_sealed: bool) -> Arc<VolumeSet> {
     set
 }
 
-/// Checks the whole volume in small steps. Returns the damaged needles, and the small files that were restored.
+/// Checks the whole volume in small steps. Returns the damaged needles, and the number of restored headers, state files
+/// and journals.
 async fn check(set: &VolumeSet) -> (u64, u64) {
     let (mut check, mut damaged) = (set.check(id(), 0).await.unwrap(), 0);
     loop {
@@ -90,12 +91,12 @@ async fn a_check_finds_changed_bytes_of_live_needles_and_no_others() {
             }
         });
         assert_eq!(check(&set).await, (3, 0));
-        assert_eq!(damaged_parts(&set.state(id()).unwrap().damaged).len(), 2, "neighbours are repaired together");
+        assert_eq!(damaged_parts(&set.state(id()).unwrap().damaged).len(), 2, "adjacent ranges must be merged");
         set.record_damage(id()).await.unwrap();
         set.shutdown().await;
         drop(set);
         let set = open(disk.clone());
-        assert_eq!(set.damaged_volumes(), [id()], "a start knows of it");
+        assert_eq!(set.damaged_volumes(), [id()], "the damage must be known after a restart");
         assert_eq!(set.state(id()).unwrap().damaged.len(), 3);
         repair_from(&set, &original).await;
         assert_eq!(check(&set).await, (0, 0));
@@ -145,7 +146,7 @@ async fn damaged_and_missing_journals_headers_and_states_are_written_again() {
                 match is_missing {
                     true if ending == "data" => continue,
                     true => disk.remove(&path(ending)).unwrap(),
-                    // The first bytes after the header; in the small files, the header itself.
+                    // Corrupt the first entry of a journal, or the header of the other files.
                     false if ["index", "deletes"].contains(&ending) => disk.corrupt(&path(ending), |b| b[70] ^= 1),
                     false => disk.corrupt(&path(ending), |bytes| bytes[5] ^= 1),
                 }

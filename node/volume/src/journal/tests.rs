@@ -74,7 +74,7 @@ fn a_damaged_block_ends_the_journal_but_later_blocks_prove_the_commit() {
     assert_eq!((loaded.journal.through(), loaded.recorded, loaded.intact), (64 + 4 * 48, 64 + 10 * 48, true));
     let mut journal = loaded.journal;
     journal.append(&[entry(4)], 64 + 5 * 48, Timestamp::from_raw(5)).unwrap();
-    assert_eq!(load(&*disk).1.len(), 5, "a cut journal goes on");
+    assert_eq!(load(&*disk).1.len(), 5, "an append after the truncation was lost");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn truncation_and_bit_flips_leave_a_valid_prefix() {
         let disk = SimulatedDisk::new();
         journal(&*disk, 3);
         disk.corrupt(Path::new(PATH), |bytes| bytes[64 + 56 + bit / 8] ^= 1 << (bit % 8));
-        assert_eq!(load(&*disk).1, [entry(0)], "bit {bit} passed");
+        assert_eq!(load(&*disk).1, [entry(0)], "flipped bit {bit} was not detected");
     }
 }
 

@@ -105,9 +105,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn needles_round_trip(length in prop_oneof![0usize..200, 65_530usize..65_560, 131_000usize..200_000], units in 8u64..1 << 32, key: u64, cookie: u32, raw: u64, batch_first: bool) {
+    fn needles_round_trip(
+        length in prop_oneof![0usize..200, 65_530usize..65_560, 131_000usize..200_000],
+        units in 8u64..1 << 32, key: u64, cookie: u32, raw: u64, batch_first: bool
+    ) {
         let header = NeedleHeader {
-            key: NeedleKey(key), cookie: Cookie(cookie), length: length as u32, stamp: Timestamp::from_raw(raw), batch_first,
+            key: NeedleKey(key), cookie: Cookie(cookie), length: length as u32,
+            stamp: Timestamp::from_raw(raw), batch_first,
         };
         let data: Vec<u8> = (0..length).map(|n| (n as u64 ^ key) as u8).collect();
         let bytes = encode(units * ALIGNMENT, &header, &data);
@@ -120,7 +124,7 @@ proptest! {
         let mut bytes = encode(64, &header(length), &data);
         let bit = flip.index(bytes.len() * 8);
         bytes[bit / 8] ^= 1 << (bit % 8);
-        prop_assert!(verify(identity(), 64, &bytes).is_err(), "bit {} passed", bit);
+        prop_assert!(verify(identity(), 64, &bytes).is_err(), "flipped bit {} was not detected", bit);
     }
 
     #[test]

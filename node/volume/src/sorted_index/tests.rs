@@ -62,12 +62,12 @@ fn a_flipped_bit_or_a_cut_file_is_noticed() {
             let of_page = |first| index.get(NeedleKey(first)).is_err() && index.get_cached(NeedleKey(first)).is_none();
             of_page(0) || of_page(299)
         });
-        assert!(is_noticed, "a flipped bit in byte {at} passed");
+        assert!(is_noticed, "a flipped bit in byte {at} was not detected");
         disk.corrupt(Path::new(PATHS[0]), |bytes| bytes[at] ^= 1 << (at % 8));
     }
     for length in [0, 10, 64, 100, 4096, 8192, whole.len() - 1] {
         disk.corrupt(Path::new(PATHS[0]), |bytes| bytes.truncate(length));
-        assert!(open(&disk, PATHS[0]).is_none(), "{length} bytes passed");
+        assert!(open(&disk, PATHS[0]).is_none(), "a file truncated to {length} bytes was accepted");
         disk.corrupt(Path::new(PATHS[0]), |bytes| *bytes = whole.clone());
     }
     assert!(open(&disk, PATHS[0]).is_some());
@@ -117,7 +117,7 @@ proptest! {
             let is_deleted = |key: &u64, place: &NeedleLocation| deletes.contains(&(NeedleKey(*key), place.offset()));
             let gone = Total::of(expected.iter().filter(|(key, it)| is_deleted(key, it)).map(|(_, it)| *it));
             prop_assert_eq!(new.delete(&deletes).unwrap(), gone);
-            prop_assert_eq!(new.delete(&deletes).unwrap(), Total::default(), "a needle is deleted once");
+            prop_assert_eq!(new.delete(&deletes).unwrap(), Total::default(), "a needle was deleted twice");
             expected.retain(|key, place| !is_deleted(key, place));
             for key in 0..3001 {
                 prop_assert_eq!(new.get(NeedleKey(key)).unwrap(), expected.get(&key).copied());

@@ -35,7 +35,7 @@ async fn needles_of_all_sizes_are_readable_on_real_files_after_a_restart() {
     let before = set.states();
     drop(set);
 
-    // With the index journal, without it, and without the committed length that a clean stop records.
+    // First with the index journal, then without it.
     for _ in 0..2 {
         let set = VolumeSet::open(directory.path(), disk.clone(), clock.clone()).unwrap();
         assert_eq!(set.states(), before);
@@ -62,7 +62,7 @@ async fn small_needles_are_written_to_preallocated_space() {
         assert!(end < grown && file()[end..].iter().all(|byte| *byte == 0));
     }
     append(&set, 1, 100, 4 << 20).await.unwrap();
-    assert_eq!(file().len() as u64, set.state(volume(1)).unwrap().committed, "a large needle carries no zeros");
+    assert_eq!(file().len() as u64, set.state(volume(1)).unwrap().committed, "preallocated after a large needle");
     append(&set, 1, 101, 100).await.unwrap();
     assert!(file().len() as u64 > set.state(volume(1)).unwrap().committed);
 
@@ -191,7 +191,7 @@ async fn one_sync_completes_all_waiting_appends_in_order() {
     disk.plan(Fault::Sync, ".data", 2); // the stalled sync and one more succeed, a third would fail
     let mut others = Box::pin(tokio::task::unconstrained(futures_join((1..=200).map(|key| append(&set, 1, key, 10)))));
     for _ in 0..2 {
-        // Each yields once; afterwards all of them are in the queue.
+        // Each append yields once; afterwards all of them are in the queue.
         assert!(futures_poll(&mut others).await, "acknowledged during a stall");
     }
     disk.resume();
@@ -273,7 +273,7 @@ async fn concurrent_appends_reads_and_a_mirror_agree() {
         writer.await.unwrap();
     }
     done.store(true, Ordering::SeqCst);
-    source.close_through(clock.next_waiting().await.unwrap()); // wakes the tail
+    source.close_through(clock.next_waiting().await.unwrap()); // wakes the task that feeds the mirror
     for reader in readers {
         reader.await.unwrap();
     }

@@ -38,7 +38,7 @@ async fn pending_appends_limit_the_closed_timestamp() {
     let t = clock.next_waiting().await.unwrap();
     set.close_through(t);
     let status = set.state(volume(1)).unwrap();
-    assert!(status.closed < t && status.committed == 64, "closed over an append in flight");
+    assert!(status.closed < t && status.committed == 64, "the closed timestamp passed a pending append");
     assert!(set.state(volume(2)).unwrap().closed >= t);
     disk.resume();
     let appended = appending.await.unwrap().unwrap();

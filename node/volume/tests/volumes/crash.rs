@@ -133,7 +133,7 @@ async fn acknowledged_needles_survive_any_power_cut() {
     }
     assert!(
         acknowledged as u64 > ROUNDS * 10,
-        "only {acknowledged} needles were acknowledged: the cuts come too early"
+        "only {acknowledged} needles were acknowledged: the power cuts come too early"
     );
 }
 
@@ -216,7 +216,7 @@ async fn data_reported_as_committed_at_startup_is_durable() {
         append(&set, 1, 2, 3000).await.unwrap_err(); // written, not synced, not acknowledged
         drop(set); // a kill: the page cache stays
         let shown = open(&inner, &clock).state(volume(1)).unwrap().committed;
-        assert!(shown > 3000, "a whole needle is not cut");
+        assert!(shown > 3000, "an intact needle was truncated");
         inner.restore(seed); // the power fails only now: a mirror may have copied the committed bytes
         let set = open(&inner, &clock);
         assert!(set.state(volume(1)).unwrap().committed >= shown, "seed {seed}");

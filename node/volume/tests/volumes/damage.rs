@@ -79,12 +79,12 @@ async fn an_index_rebuild_lists_damage_and_keeps_all_other_needles() {
                 assert_eq!((status.committed, status.failed), (committed, None));
                 assert_eq!(status.damaged.len(), 1, "byte {at}: {:?}", status.damaged);
                 assert_eq!((status.damaged[0].offset, status.damaged[0].length), (64 + 2 * SPAN as u64, SPAN as u64));
-                assert_eq!(status.damaged[0].key, None, "the key may be what is damaged");
+                assert_eq!(status.damaged[0].key, None, "a key from a damaged header was trusted");
                 for key in [0, 1, 3, 4] {
                     assert_reads(&set, 1, key, 100).await;
                 }
                 let read = set.read(fid(1, 2), 0..100).await;
-                assert!(matches!(read, Err(VolumeError::MaybeDamaged(_))), "damage read as absence: {read:?}");
+                assert!(matches!(read, Err(VolumeError::MaybeDamaged(_))), "expected MaybeDamaged, got {read:?}");
             }
             let set = open(&disk, &clock);
             let appended = append(&set, 1, 100, 100).await.unwrap();
@@ -140,7 +140,7 @@ async fn damage_in_the_last_acknowledged_needle_is_not_truncated() {
         assert_eq!(set.state(volume(1)).unwrap().committed, 64 + 3 * SPAN as u64);
         match set.read(fid(1, 2), 0..100).await {
             Err(VolumeError::CorruptNeedle { .. }) => assert!(!clean),
-            Err(VolumeError::MaybeDamaged(_)) => assert!(clean, "the journal names the needle"),
+            Err(VolumeError::MaybeDamaged(_)) => assert!(clean, "the journal should identify the needle"),
             other => panic!("{other:?}"),
         }
         assert_reads(&set, 1, 1, 100).await;
@@ -240,7 +240,7 @@ async fn a_large_needle_with_damaged_data_is_still_identified() {
         assert_eq!((damaged.len(), damaged[0].offset, damaged[0].length), (1, 64 + span, span));
         assert_eq!(damaged[0].key, Some(NeedleKey(1)));
         assert!(matches!(set.read(fid(1, 1), 0..200_000).await, Err(VolumeError::CorruptNeedle { .. })));
-        assert_eq!(set.read(fid(1, 1), 0..1000).await.unwrap().len(), 1000, "its other blocks are whole");
+        assert_eq!(set.read(fid(1, 1), 0..1000).await.unwrap().len(), 1000, "an intact block must be readable");
         assert!(matches!(set.read(fid(1, 9), 0..1).await, Err(VolumeError::NoSuchNeedle(_))));
         assert_reads(&set, 1, 2, 200_000).await;
     }

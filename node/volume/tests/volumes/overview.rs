@@ -1,4 +1,4 @@
-//! The lists of all volumes, which are not read anew each time, follow every change.
+//! The cached lists of all volumes reflect every change.
 
 use meridian_env::disk::SimulatedDisk;
 use meridian_types::Epoch;
@@ -6,7 +6,7 @@ use meridian_volume::{VolumeSet, VolumeStatus};
 
 use crate::setup::{append, clock, fid, header, open, volume};
 
-/// `deletes` has the counter of each volume with deletes, and their number.
+/// `deletes` has a pair for each volume with deletes: the counter part of its id, and its number of deletes.
 #[track_caller]
 fn assert_lists(set: &VolumeSet, deletes: &[(u32, u64)]) {
     let states = set.states();

@@ -34,7 +34,7 @@ async fn sealed_volumes_keep_their_length_and_reject_appends() {
     set.delete(fid(1, 4)).await.unwrap();
     let length = set.seal(volume(1), Epoch(2)).await.unwrap();
     assert_eq!(length, 64 + 5 * 136);
-    assert_eq!(set.seal(volume(1), Epoch(2)).await.unwrap(), length, "requested again");
+    assert_eq!(set.seal(volume(1), Epoch(2)).await.unwrap(), length, "a repeated seal changed the length");
     set.delete(fid(1, 0)).await.unwrap();
     assert_sealed(&set, length).await;
     let t = clock.next_waiting().await.unwrap();
@@ -94,7 +94,7 @@ async fn replicas_are_truncated_to_the_sealed_length_before_serving() {
         let status = open(&disk, &clock).state(volume(1)).unwrap();
         assert_eq!(disk.content(&path(1, "data")).unwrap().len() as u64, length);
         assert_eq!((status.needles, status.committed, status.failed), (3, length, None));
-        // As if a crash after the record had lost the truncation: the next start repeats it.
+        // Simulate a crash between writing the state file and truncating. The next start must truncate the file.
         disk.corrupt(&path(1, "data"), |bytes| bytes.extend_from_slice(&whole[64..200]));
     }
     let set = open(&disk, &clock);
@@ -152,8 +152,8 @@ async fn a_copy_takes_the_deletes_before_the_bytes_and_is_removed_with_all_its_f
     assert_eq!(copy.fill(volume(1), GENERATION, offset, bytes).await.unwrap(), length);
     copy.seal_at(volume(1), Epoch(2), length).await.unwrap();
     assert_reads(&copy, 1, 3, 100).await;
-    assert!(matches!(copy.read(fid(1, 2), 0..1).await, Err(VolumeError::NoSuchNeedle(_))), "it is deleted here too");
-    assert_eq!(copy.deletes(volume(1), GENERATION, 0, 10).await.unwrap(), deletes, "a delete is kept once");
+    assert!(matches!(copy.read(fid(1, 2), 0..1).await, Err(VolumeError::NoSuchNeedle(_))), "the delete was not copied");
+    assert_eq!(copy.deletes(volume(1), GENERATION, 0, 10).await.unwrap(), deletes, "a delete was stored twice");
 
     for _ in 0..2 {
         copy.remove(volume(1)).await.unwrap();

@@ -13,7 +13,7 @@ pub const DIRECTORY: &str = "/volumes";
 pub const COOKIE: Cookie = Cookie(0x00c0_ffee);
 pub const GENERATION: FileGeneration = FileGeneration(0);
 
-/// A clock whose bound is on a disk of its own.
+/// A clock that persists its bound on a separate disk.
 pub fn clock() -> Arc<HybridClock> {
     let config = ClockConfig { skew_ms_max: 500 };
     HybridClock::open_on(&*SimulatedDisk::new(), Path::new("/clock.bound"), Arc::new(SystemClock::new()), config)

@@ -1,4 +1,5 @@
-//! The index of sealed volumes and of mirrors on the disk: little memory, one more read, and never a wrong reply.
+//! The on-disk index of sealed volumes and mirrors: it needs little memory, costs one extra read, and never returns a
+//! wrong result.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -43,11 +44,13 @@ async fn a_needle_is_found_with_one_more_read_and_a_start_reads_no_needles() {
     fill(&open(&disk, &clock), 5000, 8).await;
     drop(open(&disk, &clock)); // it sorts the index
     for _ in 0..2 {
-        disk.plan(Fault::Read, ".index", 1); // the start reads its header,
-        disk.plan(Fault::Read, ".sorted-a", 3); // and the first page and the directory here; a GET reads one page
+        // Startup reads the header of the index journal, and the first page and the directory of the sorted index.
+        // A GET reads one more page of the sorted index. Any further read fails.
+        disk.plan(Fault::Read, ".index", 1);
+        disk.plan(Fault::Read, ".sorted-a", 3);
         let set = open(&disk, &clock);
         assert_eq!(set.read_prefix(fid(1, 4000), 8).await.unwrap().1, 8);
-        assert_eq!(disk.pending(), 2, "there were more reads");
+        assert_eq!(disk.pending(), 2, "more reads than expected");
         // The next read of each file fails. The failed read of the sorted index costs time, but loses no needle.
         disk.open(&path(1, "index")).unwrap().read_at(&mut [0; 8], 0).unwrap_err();
         for key in [0, 1, 4999] {

@@ -108,13 +108,13 @@ async fn deletes_may_arrive_before_their_needles_and_more_than_once() {
         mirror.delete_all(volume(1), &deletes).await.unwrap();
     }
     drop(mirror);
-    let mirror = open(&disk, &clock); // they are remembered
+    let mirror = open(&disk, &clock); // the deletes survive a restart
     follow(&source, &mirror, 1 << 20).await;
     for (key, is_live) in [(1, true), (2, false), (3, true), (4, false)] {
         assert_eq!(mirror.read(fid(1, key), 0..100).await.is_ok(), is_live, "needle {key}");
     }
     mirror.delete_all(volume(1), &deletes).await.unwrap();
-    assert_eq!(mirror.deletes(volume(1), GENERATION, 0, 10).await.unwrap(), deletes, "each is kept once");
+    assert_eq!(mirror.deletes(volume(1), GENERATION, 0, 10).await.unwrap(), deletes, "a delete was stored twice");
     assert_eq!(mirror.deletes(volume(1), GENERATION, 1, 10).await.unwrap(), deletes[1..]);
     let (ours, theirs) = (mirror.space(volume(1)).unwrap(), source.space(volume(1)).unwrap());
     assert_eq!((ours.live_bytes, ours.deleted_bytes), (theirs.live_bytes, theirs.deleted_bytes));
@@ -264,7 +264,7 @@ async fn small_needles_that_stand_alone_are_packed() {
     let length = set.state(volume(1)).unwrap().committed;
     let is_live = |key: u64| key % 9 == 4;
     set.delete_keys(volume(1), (0..COUNT).filter(|key| !is_live(*key)).map(NeedleKey).collect(), length).await.unwrap();
-    let _ = punch(&set, 1).await; // some file systems can't
+    let _ = punch(&set, 1).await; // some file systems can't punch holes
     let before = set.space(volume(1)).unwrap();
     assert!(set.wants_packing(volume(1)), "{before:?}");
     pack(&set, 1).await.unwrap();
@@ -306,8 +306,8 @@ async fn a_damaged_needle_of_a_packed_volume_is_repaired() {
     }
     pack(&mirror, 1).await.unwrap();
     assert_eq!(disk.content(&path(1, "data")).unwrap().len(), 64);
-    disk.corrupt(&path(1, "places-a1"), |bytes| bytes[4096 + 20] ^= 1); // there are two of them
-    disk.corrupt(&path(1, "packed-a"), |bytes| bytes[64 + 3 * 3032 + 99] ^= 1); // the fourth live one
+    disk.corrupt(&path(1, "places-a1"), |bytes| bytes[4096 + 20] ^= 1); // the table has a second copy
+    disk.corrupt(&path(1, "packed-a"), |bytes| bytes[64 + 3 * 3032 + 99] ^= 1); // the fourth live needle
     assert!(matches!(mirror.read(fid(1, 7), 0..3000).await, Err(VolumeError::CorruptNeedle { .. })));
     let damaged = mirror.state(volume(1)).unwrap().damaged;
     let bytes = source.read_raw(volume(1), GENERATION, damaged[0].offset, damaged[0].length as usize).await.unwrap();
@@ -379,7 +379,7 @@ async fn a_damaged_needle_that_was_deleted_elsewhere_is_repaired_as_deleted() {
     assert_eq!(copy.state(volume(1)).unwrap().damaged, []);
     assert!(matches!(copy.read(fid(1, 1), 0..1).await, Err(VolumeError::NoSuchNeedle(_))));
     for key in [2, 3] {
-        assert_reads(&copy, 1, key, 100_000).await; // its own deletes list the other deleted needles
+        assert_reads(&copy, 1, key, 100_000).await; // the repair deleted only needle 1 in this copy
     }
 }
 
@@ -398,7 +398,7 @@ async fn a_replica_that_found_no_space_returns_its_own_once_it_is_sealed() {
     }
     disk.plan(Fault::NoSpace { bytes: 5000 }, ".data", 0);
     assert!(matches!(write(4), Err(VolumeError::DiskFull(_))));
-    assert!(matches!(write(5), Err(VolumeError::Failed { .. })), "another replica may have the same offset already");
+    assert!(matches!(write(5), Err(VolumeError::Failed { .. })), "the offset of a failed write was reused");
     let length = set.fence(volume(1), Epoch(2)).await.unwrap();
     set.seal_at(volume(1), Epoch(2), length).await.unwrap();
     assert_eq!(set.state(volume(1)).unwrap().failed, None);

@@ -49,5 +49,5 @@ async fn live_needles_that_are_not_known_are_listed_in_their_order() {
     }
     let (found, _) = unknown(&set, 0, &[]).await;
     disk.corrupt(&path(1, "data"), |bytes| bytes[found[0].offset as usize + 40] ^= 1);
-    assert_eq!(keys(&unknown(&set, 0, &[]).await.0)[0], 599, "a damaged needle is left alone");
+    assert_eq!(keys(&unknown(&set, 0, &[]).await.0)[0], 599, "a damaged needle was listed");
 }

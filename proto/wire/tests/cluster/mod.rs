@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status};
 pub const NAME: &str = "n1.dc-a.meridian";
 /// The name in the certificate of the node that tests present as their own.
 pub const CALLER_NAME: &str = "n2.dc-a.meridian";
-/// A body that the served node responds to only with that certificate.
+/// A body that the served node accepts only from a client with the certificate of `CALLER_NAME`.
 pub const CERTIFIED: &[u8] = b"certified";
 /// A body that the served node never responds to.
 pub const WITHOUT_RESPONSE: &[u8] = b"never responded";
@@ -80,7 +80,7 @@ impl Authority {
         self.node_trusting(name, &self.ca_pem())
     }
 
-    /// A node with our certificate that trusts another authority.
+    /// A node that has a certificate from this authority, but trusts `ca_pem`.
     pub fn node_trusting(&self, name: &str, ca_pem: &str) -> Identity {
         let (certificate, key) = self.issue(name);
         Identity::from_pem(ca_pem, &certificate, &key).unwrap()
@@ -158,8 +158,8 @@ pub async fn serve(identity: &Identity) -> Served {
     Served { address, calls, task }
 }
 
-/// Forwards connections to a target. While it swallows, it drops the bytes of every connection; a connection that has
-/// lost bytes stays dead afterwards, as after a partition in which a router lost its state.
+/// Forwards connections to a target. While `swallow` is on, it drops the bytes of every connection; a connection that
+/// has lost bytes stays dead afterwards, as after a partition in which a router lost its state.
 pub struct Proxy {
     pub address: String,
     swallow: watch::Sender<bool>,

@@ -18,7 +18,7 @@ const BEGAN: Timestamp = Timestamp::from_raw(7_000);
 fn copied(response: Response) -> (Option<CopyRow>, Option<String>) {
     match response {
         Response::Copy { row, refusal } => (row.map(|row| *row), refusal),
-        other => panic!("{other:?} to a command of a copy"),
+        other => panic!("unexpected response to a copy command: {other:?}"),
     }
 }
 
@@ -134,7 +134,7 @@ fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
 
     start(&mut b, CopyReason::AwayTooLong);
     merge_part(&mut b, &a, 1);
-    assert!(matches!(b.propose(put("x", 7)), Outcome::Stored { .. }), "it goes on serving");
+    assert!(matches!(b.propose(put("x", 7)), Outcome::Stored { .. }), "b must serve during the copy");
     while !merge_part(&mut b, &a, 1).has_all_rows() {}
     end(&mut b);
     copy(&mut a, &b, CopyReason::AwayTooLong);
@@ -186,7 +186,7 @@ fn a_tombstone_stays_while_an_older_view_is_merged() {
     c.pull(&a);
     settle(&mut c, Timestamp::MAX);
     while !merge_part(&mut c, &view, 1).has_all_rows() {}
-    assert!(c.object("c").is_none(), "the view still has it");
+    assert!(c.object("c").is_none(), "the older view restored a deleted object");
     end(&mut c);
     settle(&mut c, Timestamp::MAX);
     assert_eq!((c.object("c").is_none(), queries::state(&c.kv).unwrap().tombstones), (true, 0));
@@ -410,7 +410,7 @@ fn versions(group: &Group) -> Vec<(Vec<u8>, Stamp, VersionKind)> {
 }
 
 proptest! {
-    /// Whatever is cut and copied, both datacenters end with the same rows.
+    /// Whichever logs are cut and whichever rows are copied, both datacenters end with the same rows.
     #[test]
     fn copies_and_logs_give_the_same_state(steps in prop::collection::vec(any_step(), 1..40)) {
         let mut groups = [Group::new(1), Group::new(2)];

@@ -110,7 +110,7 @@ fn settings_change_and_replicate() {
     a.pull(&b);
     let row = queries::bucket(&a.kv, &name()).unwrap().unwrap();
     assert_eq!((row.settings, row.created, row.updated), (settings.clone(), stamp(1, 1), stamp(2, 2)));
-    assert!(queries::conflicts(&a.kv, None, 9).unwrap().is_empty(), "the change knew the creation");
+    assert!(queries::conflicts(&a.kv, None, 9).unwrap().is_empty(), "the change followed the creation");
 }
 
 fn document(kind: DocumentKind, text: &str) -> Operation {
@@ -139,7 +139,7 @@ fn concurrent_setting_changes_merge_per_setting_and_record_losses() {
         assert_eq!((*winner, *loser), (stamp(2, 2), stamp(2, 1)));
     }
     assert_eq!(queries::bucket(&a.kv, &name()).unwrap(), queries::bucket(&b.kv, &name()).unwrap());
-    // A change whose author knew both is no conflict, and a removal is a change.
+    // A change made after both were applied is not a conflict. Removing a document counts as a change.
     a.propose(document(DocumentKind::Policy, ""));
     b.pull(&a);
     let row = queries::bucket(&b.kv, &name()).unwrap().unwrap();

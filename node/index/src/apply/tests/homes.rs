@@ -39,7 +39,7 @@ fn only_the_home_accepts_mutations() {
     assert_eq!(a.propose(delete("k")), elsewhere);
     assert_eq!(a.propose(create_upload("v", upload_id(1, 2))), elsewhere);
     let abort = Operation::AbortUpload { bucket: BUCKET, key: crate::testing::key("u"), upload };
-    assert_eq!(a.propose(abort), Outcome::Aborted, "what was begun before can be cleaned up");
+    assert_eq!(a.propose(abort), Outcome::Aborted, "an earlier upload can still be aborted");
     assert_eq!(takes(&mut b), Ok(()));
     // The home's writes are applied everywhere, because they have already happened.
     a.pull(&b);
@@ -123,7 +123,7 @@ fn a_home_changes_only_under_the_write_freeze_of_the_same_attempt() {
     let create = Operation::CreateBucket { name: name(), settings: settings.clone(), owner: "alice".to_owned() };
     catalog.propose(create.clone());
     let home_of = |catalog: &Group| queries::bucket(&catalog.kv, &name()).unwrap().unwrap().home();
-    assert_eq!(home_of(&catalog), None, "no home comes without a write freeze");
+    assert_eq!(home_of(&catalog), None, "a home was set without a write freeze");
     assert_eq!(catalog.propose(moved(2)), Outcome::Misdirected);
     assert_eq!(catalog.propose(Operation::UpdateBucket { bucket: id(), settings }), Outcome::BucketUpdated);
     assert_eq!(home_of(&catalog), None);
@@ -135,7 +135,7 @@ fn a_home_changes_only_under_the_write_freeze_of_the_same_attempt() {
     raise(&mut catalog, 1);
     assert_eq!(catalog.propose(under(attempt(1, 2), moved(2))), Outcome::Frozen);
     assert_eq!(catalog.propose(under(attempt(1, 1), moved(2))), Outcome::BucketUpdated);
-    assert_eq!(catalog.propose(under(attempt(1, 1), moved(3))), Outcome::Frozen, "one attempt is one change");
+    assert_eq!(catalog.propose(under(attempt(1, 1), moved(3))), Outcome::Frozen, "an attempt commits only once");
     let home = home_of(&catalog).unwrap();
     assert_eq!(home.datacenter, Some(dc(2)));
     // A change of other settings keeps the home.

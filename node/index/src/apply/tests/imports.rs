@@ -33,7 +33,7 @@ fn listed(group: &Group) -> Vec<Option<u64>> {
     page.versions.iter().map(|version| version.row.body().map(|body| body.size - 1000)).collect()
 }
 
-/// Raises the clock of a group to a time at which clusters exist.
+/// A group whose clock is advanced to a realistic time, above all places of imported versions.
 fn group(datacenter: u8) -> Group {
     let mut group = Group::new(datacenter);
     group.apply(&Command::Close(time(1 << 60)));

@@ -49,7 +49,7 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
     let etag = old.row("a").unwrap().body().unwrap().etag.clone();
     let (version, outcome) = lend(&mut old, "a", "b");
     let name = lent(outcome);
-    assert!(matches!(lend(&mut old, "a", "c").1, Outcome::Lent { at: None }), "it is lent once");
+    assert!(matches!(lend(&mut old, "a", "c").1, Outcome::Lent { at: None }), "a version was lent twice");
     assert!(matches!(take(&mut new, &old, "a", "b", name), Outcome::Stored { replaced: false, .. }));
     assert!(old.object("a").is_some() && new.object("b").is_some());
     assert_eq!(end(&mut old, "a", version, name, true), Outcome::LoanEnded);
@@ -91,7 +91,7 @@ fn a_survivor_that_has_only_the_new_name_removes_the_old_one() {
     let removed_at = queries::removed_at(&other_old.kv, BUCKET, &name).unwrap();
     assert!(other_old.object("a").is_none() && removed_at.is_some());
     assert_eq!(other_old.propose(remove), Outcome::LoanEnded);
-    assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "it is removed once");
+    assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "the name was removed twice");
     assert_eq!((dead_chunks(&mut other_old), queries::state(&other_old.kv).unwrap().conflicts), (0, 0));
     // The datacenter was only cut off: both removals are the same row.
     other_old.pull(&old);
@@ -101,7 +101,7 @@ fn a_survivor_that_has_only_the_new_name_removes_the_old_one() {
     assert!(queries::has_renames_before(&other_new.kv, dc(1), Incarnation(1)).unwrap());
     assert!(!queries::has_renames_before(&other_new.kv, dc(1), Incarnation(0)).unwrap());
     let (copied, _) = queries::copied_rows(&other_new.kv, &[], usize::MAX).unwrap();
-    assert!(copied.iter().any(|row| row.key.starts_with(b"R")), "a datacenter that copies the rows gets it");
+    assert!(copied.iter().any(|row| row.key.starts_with(b"R")), "the rename row must be copied");
     other_new.apply(&Command::ForgetRenames { stamps: vec![rename.stamp] });
     assert_eq!(open_renames(&other_new), []);
 }
@@ -134,7 +134,7 @@ fn an_object_has_a_limited_number_of_old_names() {
     assert_eq!((0..20).take_while(|number| rename(&mut group, *number)).count(), 16);
     let stamps = open_renames(&group).iter().map(|rename| rename.stamp).collect();
     group.apply(&Command::ForgetRenames { stamps });
-    assert!(rename(&mut group, 16), "every datacenter has removed them");
+    assert!(rename(&mut group, 16), "forgotten old names must not count against the limit");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn a_rename_that_was_given_up_can_not_happen_later() {
     assert_eq!(new.propose(Operation::DecideLoan { name }), not_taken);
     assert_eq!(take(&mut new, &old, "a", "b", name), not_taken);
     old.propose(delete("a"));
-    assert_eq!(dead_chunks(&mut old), 0, "it is lent");
+    assert_eq!(dead_chunks(&mut old), 0, "lent chunks must not be deleted");
     assert_eq!(drop_reclaimed(&mut old), 0, "its row waits, because its chunks are still to be deleted");
     end(&mut old, "a", version, name, false);
     assert_eq!((dead_chunks(&mut old), new.object("b")), (1, None));

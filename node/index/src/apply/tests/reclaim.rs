@@ -20,7 +20,7 @@ fn stable(group: &mut Group, through: u64) {
 fn trim(group: &mut Group, origin: u8, through: u64) -> bool {
     match group.apply(&Command::TrimLog { origin: dc(origin), through: place(through) }) {
         Response::Stable { more } => more,
-        other => panic!("{other:?} to trimming"),
+        other => panic!("unexpected response to TrimLog: {other:?}"),
     }
 }
 
@@ -73,7 +73,7 @@ fn chunks_of_a_repeated_request_wait_for_the_successor_of_its_second_attempt() {
     assert_eq!(rows.iter().map(queries::Reclaimable::chunks).collect::<Vec<_>>(), [&[][..], &body(1).chunks]);
 }
 
-/// Its chunks belong to the object once the upload is completed.
+/// The part's chunks belong to the object once the upload is completed.
 #[test]
 fn a_part_that_is_stored_twice_is_not_reclaimed() {
     let mut group = Group::new(1);
@@ -187,7 +187,7 @@ fn new_rows_refer_to_no_needle_behind_the_horizon() {
     assert_eq!(group.propose(part(2)), Outcome::PartStored);
     for to in [needles, time(5)] {
         assert_eq!(group.apply(&Command::RaiseHorizon { to }), Response::Done);
-        assert_eq!(queries::horizon(&group.kv).unwrap(), needles, "it only rises");
+        assert_eq!(queries::horizon(&group.kv).unwrap(), needles, "the horizon must never move back");
     }
     assert_eq!(group.propose(put("a", 3)), Outcome::TookTooLong);
     assert_eq!(group.propose(part(4)), Outcome::TookTooLong);

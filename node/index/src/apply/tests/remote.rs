@@ -23,7 +23,7 @@ fn applied_batches_advance_the_cursor_and_keep_their_entries() {
     assert_eq!(outcome, RemoteOutcome::Applied(Cursor { position, applied_through: time(70) }));
     assert_eq!((b.cursor(1).position, queries::cursors(&b.kv).unwrap().len()), (position, 1));
     assert_eq!((b.row("x"), b.row("y")), (a.row("x"), a.row("y")));
-    assert_eq!(b.rows_of(b'l'), a.rows_of(b'l'), "kept as they came, for relays");
+    assert_eq!(b.rows_of(b'l'), a.rows_of(b'l'), "entries must be stored unchanged, for relays");
     let state = queries::state(&b.kv).unwrap();
     assert_eq!((state.greatest, state.closed, state.cursors), (time(2), time(0), seen(&[(1, 2)])));
 }
@@ -35,7 +35,7 @@ fn an_empty_batch_advances_only_the_closed_timestamp() {
     b.pull(&a);
     assert_eq!(b.cursor(1), Cursor { position: LogPosition::start(dc(1)), applied_through: time(70) });
     assert!(matches!(b.propose(put("x", 1)), Outcome::Stored { .. }));
-    assert_eq!(b.greatest(), time(1), "another's closed timestamp binds the other alone");
+    assert_eq!(b.greatest(), time(1), "a remote closed timestamp must not raise local stamps");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn writes_after_a_merge_get_greater_stamps() {
     a.pull(&b);
     assert_eq!(a.object("x").unwrap().body().unwrap(), &body(2));
     for group in [&a, &b] {
-        assert!(queries::conflicts(&group.kv, None, 9).unwrap().is_empty(), "an overwrite of what was seen");
+        assert!(queries::conflicts(&group.kv, None, 9).unwrap().is_empty(), "the writer had seen the old version");
     }
 }
 
@@ -109,8 +109,8 @@ fn late_entries_do_not_undo_a_delete() {
     assert_eq!(c.row("x").unwrap().kind, VersionKind::Tombstone);
     c.pull(&a);
     assert_eq!(c.object("x"), None);
-    assert!(queries::conflicts(&c.kv, None, 9).unwrap().is_empty(), "the delete knew what it deleted");
-    assert_eq!(c.rows_of(b'q').len(), 1, "what lost on arrival is kept whole");
+    assert!(queries::conflicts(&c.kv, None, 9).unwrap().is_empty(), "the delete had seen the write");
+    assert_eq!(c.rows_of(b'q').len(), 1, "a write that loses on arrival must be queued");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_batch_with_an_invalid_entry_is_rejected_entirely() {
                 assert_eq!(cursor, Cursor::start(dc(1)));
                 assert!(found.contains(reason), "{found:?} does not say {reason:?}");
             }
-            other => panic!("{other:?} where {reason:?} is wrong"),
+            other => panic!("got {other:?}, expected a rejection with {reason:?}"),
         }
         assert!(group.kv.rows().is_empty());
     }
@@ -203,7 +203,7 @@ fn the_own_log_takes_back_what_only_another_datacenter_has() {
     let own = last.head_of(dc(1));
     let batch = b.batch(&Cursor { position: own.position, applied_through: own.closed }, 99);
     assert!(matches!(last.deliver(batch.clone()), RemoteOutcome::Applied(_)));
-    assert!(matches!(last.deliver(batch), RemoteOutcome::Ignored(_)), "once");
+    assert!(matches!(last.deliver(batch), RemoteOutcome::Ignored(_)), "the batch was applied twice");
     assert_eq!(last.head_of(dc(1)), a.head_of(dc(1)));
     assert_eq!((last.row("x"), last.row("y"), last.rows_of(b'l')), (a.row("x"), a.row("y"), a.rows_of(b'l')));
     assert!(queries::conflicts(&last.kv, None, 9).unwrap().is_empty());

@@ -15,7 +15,7 @@ fn stable(meta: u64, data: u64, settled: u64) -> StableTimes {
 fn release(group: &mut Group, times: StableTimes) -> bool {
     match group.apply(&Command::Stable(times)) {
         Response::Stable { more } => more,
-        other => panic!("{other:?} to stable times"),
+        other => panic!("unexpected response to stable times: {other:?}"),
     }
 }
 
@@ -104,7 +104,7 @@ fn superseded_rows_are_reclaimed_only_past_the_stable_data_time() {
     assert!(queries::is_stable_due(&group.kv, dc(1), stable(2, 2, 2)).unwrap());
     release(&mut group, stable(2, 2, 2));
     assert_eq!(queries::reclaimable(&group.kv, 9).unwrap().len(), 1);
-    assert_eq!(group.rows_of(b'q').len(), 1, "it fills, and nothing is removed yet");
+    assert_eq!(group.rows_of(b'q').len(), 1, "the row must stay queued until it is reclaimed");
 }
 
 #[test]

@@ -210,7 +210,7 @@ fn a_write_freeze_refuses_uploads_but_allows_aborts() {
     assert_eq!(group.propose(create_upload("k", upload_id(1, 8))), Outcome::Frozen);
     assert_eq!(group.propose(put_part(upload, 1, part(1, 1))), Outcome::Frozen);
     assert_eq!(group.propose(complete(upload, &[(1, 1)])), Outcome::Frozen);
-    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap(), "uploads do not keep a bucket");
+    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap(), "a bucket with only uploads is empty");
     assert_eq!(group.propose(abort(upload)), Outcome::Aborted);
 }
 

@@ -47,7 +47,7 @@ fn suspended_versioning_replaces_and_deletes_the_null_version() {
     assert_eq!(queued(&group).len(), 1);
     let outcome = group.propose(remove("a", VersionId::Null));
     assert!(matches!(outcome, Outcome::Deleted { existed: false, marker: true, .. }), "{outcome:?}");
-    assert_eq!(group.object("a").unwrap().version, kept, "a removed marker shows what lay under it");
+    assert_eq!(group.object("a").unwrap().version, kept, "the version below the marker must be current");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_deleted_version_is_removed_and_its_chunks_are_queued() {
     assert!(matches!(group.propose(remove("a", first)), Outcome::Deleted { existed: false, .. }), "again");
     let future = VersionId::Stamp(stamp(u64::MAX - 1, 2));
     assert!(matches!(group.propose(remove("a", future)), Outcome::Deleted { existed: false, .. }));
-    assert_eq!(group.rows_of(b'o').len(), rows, "what can't be there leaves nothing");
+    assert_eq!(group.rows_of(b'o').len(), rows, "a version that can't exist needs no tombstone");
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn locked_versions_can_not_be_deleted_but_can_be_hidden_by_a_marker() {
     let after = meridian_types::Timestamp::from_unix_ms(unix_ms(0) + 3 * hour);
     let mut later = group.clone();
     later.apply(&Command::Close(after));
-    assert!(matches!(later.propose(remove("a", version)), Outcome::Deleted { existed: true, .. }), "it has passed");
+    assert!(matches!(later.propose(remove("a", version)), Outcome::Deleted { existed: true, .. }), "lock expired");
     assert!(matches!(group.propose(bypass), Outcome::Deleted { existed: true, .. }), "a bypass");
 }
 

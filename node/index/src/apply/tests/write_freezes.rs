@@ -50,12 +50,12 @@ fn concurrent_attempts_end_only_their_own_write_freezes() {
     };
     assert!(is_frozen_after(1, 1, true));
     assert!(is_frozen_after(2, 7, true));
-    assert!(is_frozen_after(1, 1, false), "datacenter 2's stands");
+    assert!(is_frozen_after(1, 1, false), "the freeze of datacenter 2 must remain");
     // The same holds for attempts of one datacenter, whatever their numbers: each agreement relies on its own write
     // freeze.
     assert!(is_frozen_after(2, 6, true));
     assert!(is_frozen_after(2, 7, false));
-    assert!(is_frozen_after(2, 8, false), "what was never raised lifts nothing");
+    assert!(is_frozen_after(2, 8, false), "an unknown attempt must lift no freeze");
     assert!(!is_frozen_after(2, 6, false));
     assert!(matches!(group.propose(put("k", 1)), Outcome::Stored { .. }));
 }
@@ -191,9 +191,9 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     assert_eq!(look(&group).0, 100);
     assert_eq!(group.apply(&Command::Deleted { buckets: deleted.clone() }), Response::Done);
     assert_eq!(look(&group), (0, 1));
-    assert!(deleted.iter().all(|bucket| queries::is_frozen(&group.kv, *bucket).unwrap()), "they stand for good");
+    assert!(deleted.iter().all(|bucket| queries::is_frozen(&group.kv, *bucket).unwrap()), "the freezes must remain");
 
-    // A single open write freeze among them is found directly: the count, its mark, its row.
+    // A single open write freeze among them takes three reads: the count, its mark and its row.
     write_freeze(&mut group, BUCKET, attempt(2, 1), true);
     assert_eq!(look(&group), (1, 3));
     assert_eq!(group.propose(put("k", 1)), Outcome::Frozen);

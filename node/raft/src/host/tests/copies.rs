@@ -31,7 +31,7 @@ async fn a_copy_goes_on_after_its_link_broke_and_the_log_is_held_for_it() {
     let link = cluster.links[&lagging].control().clone();
     let mut breaks = 0;
     let mut applied = cluster.group(lagging).applied();
-    // Without a hold these would push the checkpoint's successors out of the log.
+    // Without the log hold, these proposals would get the entries after the checkpoint trimmed from the log.
     while *applied.borrow_and_update() <= seen + u64::from(LARGE_COMMANDS) {
         cluster.propose(Bytes::from_static(b"meanwhile")).await;
         if link.counters().forward.delivered_bytes > (breaks + 1) * BREAKS_AFTER_BYTES {

@@ -93,7 +93,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(TIMEOUT, reached).await.expect("the group gets the members");
+        timeout(TIMEOUT, reached).await.expect("the group did not reach its target members");
     }
 }
 
@@ -118,7 +118,7 @@ async fn a_voter_that_is_lost_for_good_is_replaced() {
     timeout(TIMEOUT, begun).await.unwrap();
     let joining = JoiningReplica { node: NodeId(4), copied_percent: None, entries_behind: None };
     let change = MemberChange { joining: vec![joining], leaving: vec![NodeId(lost)] };
-    assert_eq!(leader.member_change(), Some(change), "it does not run yet");
+    assert_eq!(leader.member_change(), Some(change), "node 4 is not started, so it must show no progress");
     drop(leader);
     cluster.join_node(4, &wanted, &writers).await;
     cluster.plan(&wanted);
@@ -143,7 +143,7 @@ async fn the_next_leader_ends_a_joint_change() {
     drop(raft);
     cluster.lose_node(leader, &writers).await;
 
-    // Without a plan for these members.
+    // The next leader ends the joint change although no node was given the target members.
     cluster.reached(&wanted.clone().with_learners([NodeId(leader)])).await;
     cluster.plan(&wanted);
     cluster.reached(&wanted).await;
@@ -194,7 +194,7 @@ async fn a_replica_is_deleted_once_its_group_has_changed_and_can_return() {
     assert_eq!(count_in(&host.store().view(GROUP)), 0);
 
     let returned = host.join_group(GROUP, Arc::new(Journal), voters([1, 2, 3])).await.unwrap();
-    assert!(!host.may_vote(GROUP), "it has forgotten what it had acknowledged");
+    assert!(!host.may_vote(GROUP), "a rejoined replica must not vote before it has caught up");
     cluster.nodes.get_mut(&3).unwrap().group = returned;
     let wanted = voters([1, 2, 3]);
     cluster.plan(&wanted);

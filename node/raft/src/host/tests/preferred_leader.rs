@@ -15,13 +15,13 @@ async fn a_node_that_stops_gives_its_lead_away_without_an_election_timeout() {
     host.hand_over().await;
     let moved = leadership.wait_for(|now| now.leader.is_some_and(|other| other != NodeId(leader)));
     let moved = *timeout(TIMEOUT, moved).await.unwrap().unwrap();
-    assert_eq!(moved.term, term + 1, "one election, won by the one that got the request");
+    assert_eq!(moved.term, term + 1, "the transfer must take exactly one election");
     cluster.propose(Bytes::from_static(b"after")).await;
     cluster.stop().await;
 }
 
-/// Three nodes whose home is the third node, which was down. Another node leads, and the home has just caught up.
-/// Returns the leader.
+/// Three nodes, of which the third is the preferred leader (the home). It was down and has just caught up, so another
+/// node leads. Returns the cluster and that leader.
 async fn led_away_from_home() -> (Cluster, u32) {
     let at_home = || GroupMembers::new(members(1..=3), NodeId(3));
     let mut cluster = Cluster::empty();

@@ -57,7 +57,7 @@ async fn the_last_replica_restarts_its_group_which_then_grows_again() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, reached).await.expect("the group grows to three replicas");
+    timeout(TIMEOUT, reached).await.expect("the group did not grow to three replicas");
     drop(host);
     cluster.stop_node(1).await;
     cluster.propose(Bytes::from_static(b"without the first")).await;

@@ -13,7 +13,7 @@ fn skipping(view: &dyn KvRead, reverse: bool) -> Rows {
         if !rows.len().is_multiple_of(7) {
             return Step::Next;
         }
-        // Far enough to leave a piece of the reply now and then.
+        // The skip is sometimes long enough to go past the rows of the current reply.
         let count = u64::from_be_bytes(key[b"entry/".len()..].try_into().unwrap());
         let step = 1 + count % 90;
         Step::Seek(journal_row(if reverse { count.saturating_sub(step) } else { count + step }))

@@ -17,8 +17,8 @@ use crate::protocol::wire_values::{format_timestamp, unix_ms};
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
 impl PolicyRequest<'_> {
-    /// Whether the headers `x-amz-object-lock-…` set the lock. Requests that set it in a document may have other values
-    /// there.
+    /// Whether the header `x-amz-object-lock-{lock}` takes effect in this operation. PutObjectRetention and
+    /// PutObjectLegalHold use the values in their body, which may differ from the headers.
     pub(super) fn takes_lock(&self, lock: &str) -> bool {
         matches!(lock, "mode" | "retain-until-date" | "legal-hold")
             && !matches!(self.operation, Operation::PutObjectRetention | Operation::PutObjectLegalHold)
@@ -140,7 +140,7 @@ mod tests {
         let key = "s3:object-lock-remaining-retention-days";
         let until = [("x-amz-object-lock-retain-until-date", "1970-01-16T00:00:00Z")];
         for operation in [Operation::PutObject, Operation::CreateMultipartUpload] {
-            assert_eq!(value(operation, &until, "", key).as_deref(), Some("10"), "the tenth day has begun");
+            assert_eq!(value(operation, &until, "", key).as_deref(), Some("10"), "days must be rounded up");
         }
         let body =
             "<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>1970-01-16T00:00:00Z</RetainUntilDate></Retention>";

@@ -26,8 +26,8 @@ const SYSTEM: [&str; 6] =
 const SIGNING: [&str; 5] =
     ["x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-date", "x-amz-security-token"];
 
-/// The headers of a PUT with the same content; those that describe the client come from the request. The first of
-/// several fields with the same name counts, in authorisation and in the object's attributes alike.
+/// Converts a form to the headers of an equivalent PUT. Headers that describe the client come from the request. If
+/// several fields have the same name, the first one counts, both for authorisation and for the object's attributes.
 ///
 /// # Errors
 /// `InvalidArgument` for a value that no header can have.
@@ -51,7 +51,7 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
             name if SIGNING.contains(&name) || !name.starts_with("x-amz-") => continue,
             name => (name, value.clone()),
         };
-        let odd = || invalid_argument(name, "is no value of a header");
+        let odd = || invalid_argument(name, "is not a valid header value");
         let header = HeaderName::try_from(header).map_err(|_| odd())?;
         headers.entry(header).or_insert(HeaderValue::from_bytes(value.as_bytes()).map_err(|_| odd())?);
     }
@@ -66,11 +66,11 @@ pub(super) fn attributes(form: &Form) -> S3Result<Attributes> {
         SYSTEM.contains(&name.as_str()) && HeaderValue::from_bytes(value.as_bytes()).is_err()
     };
     if let Some((name, _)) = form.fields.iter().find(is_odd) {
-        return Err(invalid_argument(name, "is no value of a header"));
+        return Err(invalid_argument(name, "is not a valid header value"));
     }
     let field = |name: &str| form.field(name).map(str::to_owned);
     let date = |name: &str, format| {
-        let odd = || invalid_argument(name, "is no date");
+        let odd = || invalid_argument(name, "is not a valid date");
         form.field(name).map(|text| Timestamp::parse(format, text).map_err(|_| odd())).transpose()
     };
     let metadata: HashMap<String, String> = form

@@ -23,7 +23,8 @@ pub(super) struct Stored<'a> {
     pub is_secure: bool,
 }
 
-/// The response that a form's fields request. `fields` is the form as headers, `request` the headers of the request.
+/// Builds the response that the form's fields select. `fields_as_headers` is the form converted to headers, and
+/// `request` has the headers of the HTTP request.
 ///
 /// # Errors
 /// `InvalidArgument` for a location that no header can contain.
@@ -47,7 +48,7 @@ pub(super) fn form_response(
         }
         (None, _) => (StatusCode::NO_CONTENT, place, None),
     };
-    let odd = |_| invalid_argument("success_action_redirect", "is no value of a header");
+    let odd = |_| invalid_argument("success_action_redirect", "is not a valid header value");
     let mut encrypted = with_encryption(S3Response::new(()), stored.outcome.encryption.as_deref(), fields_as_headers);
     let headers = &mut encrypted.headers;
     headers.insert(LOCATION, HeaderValue::try_from(place).map_err(odd)?);

@@ -1,4 +1,4 @@
-//! The signer of a form: credential, date and signature are fields.
+//! Verifies the signature of a browser form. The credential, date and signature are fields of the form.
 //!
 //! Invariants: a form with any part of a signature is not anonymous; without a valid signature, a client learns only
 //! that an access key does not exist.
@@ -27,7 +27,7 @@ struct Credential<'f> {
     scope: Scope,
 }
 
-/// The signer of a form, by the access key; `None` for a form without policy and signature.
+/// Returns the access key and the principal that signed a form; `None` for a form without policy and signature.
 ///
 /// # Errors
 /// `InvalidArgument` for a field that is missing or malformed, `InvalidAccessKeyId`, `SignatureDoesNotMatch`.
@@ -57,7 +57,7 @@ pub(super) async fn signer<'f>(
         return Err(invalid_argument("X-Amz-Algorithm", "only supports AWS4-HMAC-SHA256"));
     }
     if !date?.starts_with(credential.day) {
-        return Err(invalid_argument("X-Amz-Date", "must be of the credential's day"));
+        return Err(invalid_argument("X-Amz-Date", "must match the date in the credential"));
     }
     let holder = KeyHolder::of(credentials, credential.access_key).await?;
     let holds = verify_policy(holder.secret(), credential.day, &credential.scope, policy, signature);

@@ -30,7 +30,7 @@ use crate::protocol::version_ids::{plain_read, version_text};
 const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
-/// Response headers without user metadata.
+/// The expected number of response headers, not counting user metadata.
 const ANSWER_HEADERS: usize = 16;
 
 impl Gateway {
@@ -128,7 +128,7 @@ fn headers_of(info: &ObjectInfo, checksum_mode: Option<&HeaderValue>) -> Option<
     Some(headers)
 }
 
-/// A value that is the same in every encoding of headers.
+/// A header value, if the text is printable ASCII without surrounding spaces. Such a text needs no encoding.
 fn visible(text: &str) -> Option<HeaderValue> {
     let is_visible = text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && text.trim() == text;
     if is_visible { HeaderValue::from_str(text).ok() } else { None }

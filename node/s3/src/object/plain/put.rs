@@ -1,4 +1,4 @@
-//! The plain PUT: body and result are those of `on_put_object`.
+//! The plain PUT. It bypasses s3s and calls `on_put_object` directly.
 
 use std::sync::Arc;
 

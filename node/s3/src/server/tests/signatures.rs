@@ -6,7 +6,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 
 use super::*;
 
-/// The time form of signatures, as `sign` writes it.
+/// Formats a time for `x-amz-date`, as `sign` does.
 fn amz_date(unix_ms: u64) -> String {
     let (mut parts, ()) = Request::builder().uri("http://a/").body(()).unwrap().into_parts();
     let credentials = Credentials { access_key: ACCESS.to_owned(), secret_key: SecretKey::new(SECRET) };
