@@ -112,7 +112,9 @@ impl World {
         let wanted = match self.sessions[session].token.as_deref().map(CausalToken::from_text) {
             None => CausalToken::new(),
             Some(Ok(wanted)) => wanted,
-            Some(Err(error)) => return Err(Violation::new("C5", format!("a session's own token is rejected: {error}"))),
+            Some(Err(error)) => {
+                return Err(Violation::new("C5", format!("a session's own token is rejected: {error}")));
+            }
         };
         if !self.shows(datacenter, &wanted)? {
             if self.now_ms >= until_ms {

@@ -2,7 +2,6 @@
 //! the CA, and `ready.json`, which lists all addresses and keys for clients.
 //!
 //! ```text
-//! D/cluster.toml            the options of `init`
 //! D/ca/{ca.pem,ca.key}      the CA; its key is needed only to add nodes
 //! D/ready.json              endpoints and the first access key
 //! D/<dc>/<node>/            node.toml, secrets.toml, tls/{ca.pem,node.pem,node.key}, data/

@@ -108,6 +108,14 @@ def test_fields_set_attributes_like_headers(s3, bucket, form):
     assert requests.get(f"{s3.meta.endpoint_url}/{bucket}/k", timeout=30).content == b"bytes"
 
 
+def test_the_first_of_two_metadata_fields_is_stored_because_policies_see_that_one(s3, bucket):
+    signed = s3.generate_presigned_post(bucket, "k", Conditions=[["starts-with", "$x-amz-meta-colour", ""]])
+    fields = [*signed["fields"].items(), ("x-amz-meta-colour", "blue"), ("x-amz-meta-colour", "red")]
+    response = requests.post(signed["url"], data=fields, files={"file": ("f", b"bytes")}, timeout=30)
+    assert response.status_code == 204, response.text
+    assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {"colour": "blue"}
+
+
 def test_a_checksum_is_verified(s3, bucket, form):
     right = base64.b64encode(hashlib.sha256(b"bytes").digest()).decode()
     answer = form(fields={"x-amz-checksum-sha256": right})

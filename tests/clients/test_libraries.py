@@ -109,7 +109,7 @@ class TestMinio:
         answer = requests.post(url, data={**fields, "key": "up/a"}, files={"file": b"x"}, timeout=30)
         assert answer.status_code == 204, answer.text
 
-    def test_customer_keys(self, minio, bucket):
+    def test_server_side_encryption(self, minio, bucket):
         from minio.sse import SseS3
         minio.put_object(bucket, "k", io.BytesIO(b"x"), 1, sse=SseS3())
         assert minio.get_object(bucket, "k").read() == b"x"

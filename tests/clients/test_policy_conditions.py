@@ -122,7 +122,7 @@ def test_not_action(s3, bob, bucket):
         bob.delete_object(Bucket=bucket, Key="k")
 
 
-def test_not_principal(s3, bob, nobody, bucket):
+def test_a_deny_for_one_user_leaves_access_to_all_others(s3, bob, nobody, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     allow(s3, bucket, "s3:GetObject", principal="*", extra=[
         {"Effect": "Deny", "Principal": {"AWS": "bob"}, "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*"}])

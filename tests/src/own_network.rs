@@ -7,7 +7,7 @@
 //!
 //! Invariant: no filter is set outside of such a namespace.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -20,27 +20,32 @@ const INSIDE: &str = "MERIDIAN_OWN_NETWORK";
 const GROUP: &str = "47113";
 
 /// Returns whether the calling test should continue, which is true only inside the namespace. Outside, it runs the test
-/// named `test` again in a new namespace and returns false. If this machine does not support namespaces, it reports the
+/// again in a new namespace and returns false. If this machine does not support namespaces, it reports the
 /// test as skipped and returns false.
 ///
 /// # Errors
 /// The test failed inside the namespace.
-pub fn in_own_network(test: &str) -> Result<bool> {
+pub fn in_own_network() -> Result<bool> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(true);
     }
+    let thread = std::thread::current();
+    let test = thread.name().context("the thread of a test has the name of the test")?;
     if let Err(why) = check() {
         skipped(test, &why);
         return Ok(false);
     }
     let program = std::env::current_exe()?;
-    let status = Command::new("unshare")
+    let ran = Command::new("unshare")
         .args(["--net", "sh", "-c", "PATH=$PATH:/usr/sbin:/sbin ip link set lo up && exec \"$@\"", "sh"])
         .arg(program)
         .args(["--exact", test, "--nocapture"])
         .env(INSIDE, "1")
-        .status()?;
-    ensure!(status.success(), "{test} failed in its network namespace");
+        .stderr(Stdio::inherit())
+        .output()?;
+    // A name that matches no test ends with success too.
+    let output = String::from_utf8_lossy(&ran.stdout);
+    ensure!(ran.status.success() && output.contains(" 1 passed"), "{test} failed in its network namespace:\n{output}");
     Ok(false)
 }
 

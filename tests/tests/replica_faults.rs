@@ -323,7 +323,7 @@ async fn primary_frozen_and_resumed() -> Result<()> {
 /// data.
 #[tokio::test(flavor = "multi_thread")]
 async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()> {
-    if !in_own_network("primary_partitioned_from_its_peers_but_not_from_clients")? {
+    if !in_own_network()? {
         return Ok(());
     }
     let primary = NODES[1];

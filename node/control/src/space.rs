@@ -30,7 +30,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Bytes that one node frees in a second, at most.
 const FREED_PER_SECOND_MAX: u64 = 512 << 20;
 /// Bytes of one step.
-const STEP_SIZE: u64 = 16 << 20;
+const STEP_SIZE: u64 = 4 << 20;
 /// After a step the worker sleeps for this many times as long as the step took. A disk that is busy with client I/O is
 /// slow for the worker, which then leaves four fifths of the time to clients.
 const REST_FACTOR: u32 = 4;

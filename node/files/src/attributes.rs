@@ -210,7 +210,7 @@ fn seconds(ns: i128) -> String {
 fn nanoseconds(text: &str) -> Option<i128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let whole: i64 = whole.parse().ok()?;
-    let digits = &fraction[..fraction.len().min(9)];
+    let digits = fraction.get(..fraction.len().min(9))?;
     let rest: i128 = if digits.is_empty() { 0 } else { digits.parse::<u32>().ok()?.into() };
     let scale = 10_i128.pow(9 - u32::try_from(digits.len()).ok()?);
     Some(i128::from(whole) * NS_PER_S + rest * scale)
@@ -239,6 +239,7 @@ mod tests {
         let link = FileAttributes::of(&pairs(&[("mode", "41471"), ("mtime", "1700000000.25")]), false, OWNER, 7);
         assert_eq!((link.kind, link.permissions), (FileKind::Link, 0o777));
         assert_eq!(link.modified_ns, 1_700_000_000_250_000_000);
+        assert_eq!(FileAttributes::of(&pairs(&[("mtime", "1.12345678é")]), false, OWNER, 7).modified_ns, 7);
     }
 
     #[test]

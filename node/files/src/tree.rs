@@ -169,7 +169,7 @@ impl FileTree {
     }
 
     /// # Errors
-    /// `Exists`; `NotFound` if the parent does not exist.
+    /// `Exists`. The caller checks that the parent exists.
     pub async fn make_directory(&self, path: &str, attributes: &FileAttributes) -> Result<(), FileError> {
         match self.find(path).await {
             Ok(_) => Err(FileError::Exists),

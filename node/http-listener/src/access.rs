@@ -92,7 +92,7 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Appends to a file, which is created if it does not exist, readable by its owner and group.
+    /// Appends to a file, which is created if it does not exist, readable only by its owner.
     ///
     /// # Errors
     /// The file can't be opened, or the thread can't be started.

@@ -417,6 +417,7 @@ fn headers_of(attributes: &Attributes, mark: String) -> Vec<(String, String)> {
     .into_iter()
     .flatten()
     .collect();
+    // Metadata that is not ASCII is left out: it is not a valid header value.
     let metadata = attributes.user_metadata.iter().filter(|(name, value)| (name.clone() + value).is_ascii());
     headers.extend(metadata.map(|(name, value)| (format!("x-amz-meta-{name}"), value.clone())));
     headers.push((format!("x-amz-meta-{WRITTEN_BACK}"), mark));

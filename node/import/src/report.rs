@@ -80,7 +80,7 @@ pub struct BucketReport {
 }
 
 /// A new import.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)] // not `Debug`: it contains a secret
 pub struct StartRequest {
     pub name: String,
     pub endpoint: String,

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
@@ -92,6 +93,7 @@ struct Inner {
     activity: Arc<Notify>,
     stop: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
+    requests: AtomicU64,
 }
 
 impl Meta {
@@ -155,7 +157,8 @@ impl Meta {
         };
         let tasks = Mutex::new(vec![tokio::spawn(closing.run()), tokio::spawn(follower.run())]);
         let partitions = config.partitions;
-        Ok(Meta { inner: Arc::new(Inner { host, slots, partitions, plan, advanced, activity, stop, tasks }) })
+        let requests = AtomicU64::new(0);
+        Ok(Meta { inner: Arc::new(Inner { host, slots, partitions, plan, advanced, activity, stop, tasks, requests }) })
     }
 
     /// Makes the groups follow the committed plan: this node starts the replicas that it should have, changes the
@@ -209,6 +212,7 @@ impl Meta {
         operation: Operation,
         seen: Timestamp,
     ) -> Result<Outcome, MetaError> {
+        self.inner.requests.fetch_add(1, Ordering::Relaxed);
         // Boxed, because the futures that contain it are large already.
         self.slot(partition)?.propose(request, operation, seen).boxed().await
     }
@@ -219,11 +223,17 @@ impl Meta {
     /// # Errors
     /// `NotLeader`, `Unavailable`, `Stopped`.
     pub async fn read(&self, partition: PartitionId) -> Result<ReadView, MetaError> {
+        self.inner.requests.fetch_add(1, Ordering::Relaxed);
         let slot = self.slot(partition)?;
         match slot.read_at_once()? {
             Some(view) => Ok(view),
             None => slot.read().boxed().await,
         }
+    }
+
+    /// The calls of `propose` and `read` since the start. Background work slows down while this count grows quickly.
+    pub fn request_count(&self) -> u64 {
+        self.inner.requests.load(Ordering::Relaxed)
     }
 
     /// A view of what this node has applied, without contacting the leader.

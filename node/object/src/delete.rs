@@ -43,7 +43,7 @@ pub struct DeleteItem {
 
 impl Objects {
     /// # Errors
-    /// `NoSuchBucket`, `BucketBeingDeleted`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`.
+    /// `NoSuchBucket`, `BucketFrozen`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`.
     pub async fn delete(&self, bucket: &BucketName, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {
         let row = self.inner.bucket_for_write(bucket).await?;
         self.inner.delete_object(&row, item).await

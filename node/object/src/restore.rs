@@ -3,6 +3,7 @@
 //! Invariants: the new write is encrypted at least as strongly as the lost write; a failure changes nothing.
 
 use meridian_index::{Attributes, Condition, EncryptionMethod, queries};
+use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, ObjectKey, Stamp};
 
 use crate::checksum::{ALGORITHM_DEFAULT, computed_checksum};
@@ -51,6 +52,6 @@ impl Objects {
             condition: Condition::None,
             finish: Some(finish),
         };
-        self.put_with_key(put, encryption).await
+        self.put_up_to(OBJECT_SIZE_MAX, put, encryption).await
     }
 }

@@ -127,7 +127,7 @@ pub struct CompleteOutcome {
 
 impl Objects {
     /// # Errors
-    /// `NoSuchBucket`, `BucketBeingDeleted`, `Busy`, `Unavailable`.
+    /// `NoSuchBucket`, `BucketFrozen`, `Busy`, `Unavailable`.
     pub async fn create_upload(&self, request: CreateUploadRequest) -> Result<CreateUploadOutcome, ObjectError> {
         self.create_upload_with_key(request, RequestedEncryption::BucketDefault).await
     }

@@ -1,8 +1,8 @@
 //! States that this node keeps pinned for readers on nodes without a replica.
 //!
-//! Invariants: at most `VIEWS_HELD_MAX` states are pinned, and none for longer than `VIEW_AGE_MAX` after its last use.
-//! A new state evicts the oldest, so that readers that never close their views can't block others. A pinned state keeps
-//! the store from dropping overwritten rows, which is why both limits are small.
+//! Invariants: at most `VIEWS_HELD_MAX` states are pinned. Pinning a state releases those that were not used for
+//! `VIEW_AGE_MAX`. At the limit it evicts the oldest, so that readers that never close their views can't block others.
+//! A pinned state keeps the store from dropping overwritten rows, which is why both limits are small.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -3,8 +3,8 @@
 //! A node runs one [`RaftHost`]. Each of its groups (control, the catalog, the partitions) is a [`Group`] that accepts
 //! opaque commands and applies them through a `Machine`. A [`Route`] reaches a group from any node of the datacenter,
 //! whether that node is the leader, another replica, or has no replica. openraft stays inside this crate: none of its
-//! types is public, so that upgrading or replacing it changes only this crate. This crate does not stamp, batch, retry
-//! or route: its users do. The on-disk format is in docs/formats/raft-log.md.
+//! types is public, so that upgrading or replacing it changes only this crate. This crate does not stamp, batch or
+//! retry proposals: its users do. The on-disk format is in docs/formats/raft-log.md.
 //!
 //! Invariants: the reply to a proposal is sent after its entry is durable on a quorum and applied here; a group whose
 //! store or machine fails stops here and never acknowledges again; openraft's allowance for logs that revert stays off

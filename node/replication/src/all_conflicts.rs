@@ -171,11 +171,12 @@ impl Replication {
         Ok((conflicts.collect::<Result<Vec<_>, String>>()?, reply.more))
     }
 
-    /// The stamp that was shown as `at`; None if its datacenter is no longer a member.
+    /// The stamp that was shown as `at`; None if its datacenter is unknown.
     fn stamp_of(&self, at: &WrittenAt) -> Option<Stamp> {
         let inner = &self.inner;
         let own = (inner.config.datacenter_name.to_string() == at.datacenter).then(|| inner.own());
-        let other = || inner.sources.all().into_iter().find(|source| source.peer.name.to_string() == at.datacenter);
+        let mut others = inner.sources.all().into_iter().chain(inner.departures.adopted.all());
+        let mut other = || others.find(|source| source.peer.name.to_string() == at.datacenter);
         let datacenter = own.or_else(|| other().map(|source| source.id()))?;
         Some(Stamp::new(Timestamp::from_raw(at.timestamp), datacenter))
     }

@@ -63,7 +63,7 @@ pub struct AddedDatacenter {
 pub struct DatacenterListing {
     pub id: u8,
     pub name: String,
-    /// `joining`, `member`, `leaving` or `forgotten`.
+    /// `joining`, `member`, `leaving`, `lost` or `forgotten`.
     pub state: String,
     /// The names of its nodes, as far as they are known here.
     pub nodes: Vec<String>,

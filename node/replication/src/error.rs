@@ -34,7 +34,7 @@ pub enum ReplicationError {
     Meta { what: &'static str, datacenter: DatacenterId, source: meridian_meta::MetaError },
     #[error("read the replication state: {0}")]
     Index(#[from] meridian_index::IndexError),
-    #[error("a watermark report: {0}")]
+    #[error("the control group: {0}")]
     Control(#[from] meridian_control::ControlError),
     #[error("an entry of the log of partition {partition} can't be read: {reason}")]
     Damaged { partition: u16, reason: String },

@@ -20,7 +20,7 @@ use crate::{ReplicationError, error::reason_of};
 pub struct VolumeListing {
     pub volume: u32,
     pub code: String,
-    /// `creating`, `open`, `sealing` or `sealed`.
+    /// `creating`, `open`, `sealing`, `sealed` or `dropped`.
     pub state: String,
     pub epoch: u32,
     /// The length of the primary's file, and how much of it is committed; None while it is unreachable.

@@ -60,6 +60,7 @@ mod rates;
 mod rebuild;
 mod recent;
 mod reclaim;
+mod reclaim_pace;
 mod relay;
 mod remote;
 mod renames;

@@ -6,8 +6,8 @@
 //! (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk space.
 //!
 //! Invariants: a row is dropped only when its needles are deleted durably on every replica; nothing else is kept, so
-//! that a new leader continues from the queue; rows whose volumes do not respond delay no others; the work is limited
-//! to `ROWS_PER_SECOND_MAX`.
+//! that a new leader continues from the queue; rows whose volumes do not respond delay no others; `ReclaimPace` limits
+//! the work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,17 +29,15 @@ use tokio::time::Instant;
 use crate::driver::{Inner, Replication};
 use crate::human_format::short_duration;
 use crate::log_cuts;
+use crate::reclaim_pace::ReclaimPace;
 use crate::report::own_report;
 
 /// From this level on every node understands the commands that reclaim needs.
 pub(crate) const RECLAIM_LEVEL: FeatureLevel = FeatureLevel(2);
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
-/// Rows in one command, and the most commands to one partition in one round.
-const ROWS_IN_BATCH: usize = 1024;
-const BATCHES_IN_ROUND_MAX: usize = 40;
-/// The most rows per second over the partitions that this node leads.
-const ROWS_PER_SECOND_MAX: u32 = 50_000;
+/// A round processes a queue for at most this time. Then it trims the logs, and counts the rows that wait.
+const QUEUE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long rows whose volumes did not respond wait before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the losers of conflicts are checked again: their keys may have been deleted.
@@ -55,7 +53,7 @@ const LOG_ENTRIES_KEPT: u64 = 1024;
 const TRIMS_IN_ROUND_MAX: usize = 16;
 /// The most commands to one partition in one round that count its rows for the usage of buckets.
 const COUNTS_IN_ROUND_MAX: usize = 64;
-/// The space of removed rows is freed after this many rows, or after this time if there are fewer.
+/// The space of removed rows is freed after this many rows, or on an idle node after this time.
 const COMPACT_AFTER_ENTRIES: u64 = 100_000;
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// A lag of stable-data above this is given as the reason for waiting.
@@ -157,8 +155,9 @@ impl Batch {
         view: &GroupView,
         after: Option<&ReclaimName>,
         through: Timestamp,
+        rows_max: usize,
     ) -> Result<Option<Self>, IndexError> {
-        let due = queries::reclaimable_after(view, after, through, ROWS_IN_BATCH)?;
+        let due = queries::reclaimable_after(view, after, through, rows_max)?;
         let Some(last) = due.last().map(Reclaimable::name) else { return Ok(None) };
         let (has_conflicts, now) = (queries::state(view)?.conflicts > 0, inner.clock.wall());
         let live = LiveChunks::new(view)?;
@@ -210,8 +209,8 @@ struct Needles {
 struct Worker {
     inner: Arc<Inner>,
     replicas: Replicas,
-    /// When the next batch may begin.
-    free_at: Mutex<Instant>,
+    /// Locked while a batch waits for its turn and is read.
+    pace: tokio::sync::Mutex<ReclaimPace>,
     /// For each partition that this node leads, the stamp up to which no read needs superseded rows any more.
     unread: Mutex<BTreeMap<PartitionId, Timestamp>>,
     /// The renames of earlier incarnations of this datacenter are complete.
@@ -221,10 +220,11 @@ struct Worker {
 impl Replication {
     /// Processes the reclaim queues; never returns.
     pub async fn reclaim(self, replicas: Replicas) {
-        let (free_at, unread) = (Mutex::new(Instant::now()), Mutex::default());
-        let worker = Worker { inner: self.inner, replicas, free_at, unread, has_completed_renames: false.into() };
+        let pace = ReclaimPace::new(Instant::now(), self.inner.meta.request_count()).into();
+        let unread = Mutex::default();
+        let worker = Worker { inner: self.inner, replicas, pace, unread, has_completed_renames: false.into() };
         // A round or a compaction can take a minute. The wait for reads must not begin that much later.
-        futures::join!(worker.follow_reads(), worker.work(), compact(&worker.inner));
+        futures::join!(worker.follow_reads(), worker.work(), compact(&worker));
     }
 
     /// What waits for reclaim in this datacenter, and why.
@@ -283,8 +283,10 @@ impl Worker {
     /// Never returns.
     async fn work(&self) {
         let (inner, mut queues) = (&self.inner, BTreeMap::new());
+        let mut began = Instant::now();
         loop {
-            tokio::time::sleep(ROUND_INTERVAL).await;
+            tokio::time::sleep_until(began + ROUND_INTERVAL).await;
+            began = Instant::now();
             // A full disk is no reason to wait, because reclaim frees space on it.
             if inner.control.feature_level() < RECLAIM_LEVEL || !inner.control.is_led() {
                 continue;
@@ -365,14 +367,12 @@ impl Worker {
         if Instant::now() >= queue.restart_at {
             queue.restart();
         }
-        for _ in 0..BATCHES_IN_ROUND_MAX {
-            let (after, through, inner) = (queue.after.clone(), self.unread(partition), Arc::clone(&self.inner));
-            let batch = self.read(partition, move |view| Batch::read(&inner, view, after.as_ref(), through)).await?;
-            let Some(Batch { rows, needles, losers, last }) = batch else { break };
+        let until = Instant::now() + QUEUE_TIME_MAX;
+        while Instant::now() < until {
+            let Some(Batch { rows, needles, losers, last }) = self.next_batch(partition, queue).await? else { break };
             if losers > 0 {
                 queue.restart_at = queue.restart_at.min(Instant::now() + LOSERS_INTERVAL);
             }
-            self.admit(rows.len() + losers).await;
             let failed = self.delete(needles).await;
             let is_done = |row: &&Reclaimable| !row.chunks().iter().any(|chunk| failed.contains_key(&chunk.fid.volume));
             let done: Vec<&Reclaimable> = rows.iter().filter(is_done).collect();
@@ -426,15 +426,17 @@ impl Worker {
         None
     }
 
-    /// Waits until this many rows may be processed.
-    async fn admit(&self, rows: usize) {
-        let begins_at = {
-            let mut free_at = self.free_at.lock();
-            let begins_at = (*free_at).max(Instant::now());
-            *free_at = begins_at + Duration::from_secs(1) * rows as u32 / ROWS_PER_SECOND_MAX;
-            begins_at
-        };
-        tokio::time::sleep_until(begins_at).await;
+    /// Reads the next batch of a queue when the pace allows it.
+    async fn next_batch(&self, partition: PartitionId, queue: &Queue) -> Result<Option<Batch>, String> {
+        let mut pace = self.pace.lock().await;
+        tokio::time::sleep_until(pace.free_at).await;
+        let (began, inner) = (Instant::now(), Arc::clone(&self.inner));
+        let rows_max = pace.batch_size(began, inner.meta.request_count());
+        let (after, through) = (queue.after.clone(), self.unread(partition));
+        let read = move |view: &GroupView| Batch::read(&inner, view, after.as_ref(), through, rows_max);
+        let batch = self.read(partition, read).await?;
+        pace.note_batch(began, batch.as_ref().map_or(0, |batch| batch.rows.len() + batch.losers));
+        Ok(batch)
     }
 
     /// Removes log entries that are released (trim-the-released).
@@ -496,22 +498,23 @@ struct Compaction {
 }
 
 /// Frees the space of removed rows, on leaders and followers alike; never returns.
-async fn compact(inner: &Arc<Inner>) {
+async fn compact(worker: &Worker) {
     let mut compactions = BTreeMap::new();
     loop {
         tokio::time::sleep(ROUND_INTERVAL).await;
-        compact_due(inner, &mut compactions).await;
+        let is_idle = worker.pace.lock().await.is_idle();
+        compact_due(&worker.inner, &mut compactions, is_idle).await;
     }
 }
 
-async fn compact_due(inner: &Arc<Inner>, compactions: &mut BTreeMap<PartitionId, Compaction>) {
+async fn compact_due(inner: &Arc<Inner>, compactions: &mut BTreeMap<PartitionId, Compaction>, is_idle: bool) {
     for partition in inner.meta.partitions() {
         let Ok(view) = inner.meta.local_view(partition) else { continue };
         let Ok(trimmed) = queries::trimmed_count(&view, inner.own()) else { continue };
         drop(view);
         let last = compactions.entry(partition).or_insert(Compaction { at: Instant::now(), trimmed });
         let removed = trimmed.saturating_sub(last.trimmed);
-        if removed < COMPACT_AFTER_ENTRIES && (removed == 0 || last.at.elapsed() < COMPACT_INTERVAL) {
+        if removed < COMPACT_AFTER_ENTRIES && (removed == 0 || !is_idle || last.at.elapsed() < COMPACT_INTERVAL) {
             continue;
         }
         *last = Compaction { at: Instant::now(), trimmed };

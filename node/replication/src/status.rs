@@ -285,8 +285,7 @@ impl Replication {
     pub(crate) fn name_of(&self, id: DatacenterId) -> String {
         let inner = &self.inner;
         inner
-            .sources
-            .get(id)
+            .source_or_adopted(id)
             .map_or_else(|| inner.config.datacenter_name.to_string(), |source| source.peer.name.to_string())
     }
 

@@ -51,7 +51,7 @@ fn etag_match<'a>(values: impl Iterator<Item = &'a str>) -> Option<EtagMatch> {
         if etag == "*" {
             return Some(EtagMatch::Any);
         }
-        // Weak tags compare like strong ones where the RFC allows it, and blobs have only strong ones.
+        // Meridian sends only strong tags. A proxy may have marked one as weak, so the mark is ignored.
         let etag = etag.strip_prefix("W/").unwrap_or(etag);
         etags.push(etag.trim_matches('"').to_owned());
     }

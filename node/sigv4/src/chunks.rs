@@ -1,7 +1,7 @@
 //! The signatures in an `aws-chunked` body: they form a chain in which each signature covers the previous one. The
 //! chain begins with the request's signature, continues through the chunks, and ends with the trailers.
 //!
-//! Invariants: signatures are compared in constant time; after a mismatch nothing more can match.
+//! Invariants: signatures are compared in constant time. The caller must refuse the body at the first mismatch.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-streaming.html>
 

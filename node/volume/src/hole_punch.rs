@@ -30,7 +30,7 @@ use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, gap};
 
 /// Longest hole that is made in one call, in bytes. It limits how long the call blocks raw reads.
-const HOLE_SIZE_MAX: u64 = 64 << 20;
+const HOLE_SIZE_MAX: u64 = 4 << 20;
 /// Maximum number of holes in one step.
 const HOLES_IN_STEP_MAX: usize = 1024;
 

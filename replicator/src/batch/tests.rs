@@ -158,7 +158,7 @@ fn batches_above_the_limits_are_rejected_unless_they_have_one_entry() {
     let many: Vec<_> = (1..=limits::LOG_BATCH_ENTRIES_MAX as u64 + 1).map(|n| entry(1, n, n)).collect();
     let error = check_batch(&start(), &batch(start().position, &many, 0)).unwrap_err();
     assert!(matches!(error, BatchError::TooLarge { .. }), "{error}");
-    assert!(check_batch(&start(), &batch(start().position, &many[1..1], 0)).is_ok());
+    assert!(check_batch(&start(), &batch(start().position, &many[..limits::LOG_BATCH_ENTRIES_MAX], 0)).is_ok());
 
     let mut great = entry(1, 1, 10);
     great.mutation = Bytes::from(vec![7; limits::MUTATION_SIZE_MAX]);

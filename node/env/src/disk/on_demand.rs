@@ -109,6 +109,15 @@ impl Shared {
 }
 
 impl OnDemandFile {
+    /// The change is counted when it has ended: a sync that began before that may not include it.
+    fn change<T>(&self, act: impl FnOnce(&dyn DiskFile) -> Result<T, DiskError>) -> Result<T, DiskError> {
+        self.with(|file| {
+            let outcome = act(file);
+            self.0.writes.fetch_add(1, Ordering::AcqRel);
+            outcome
+        })
+    }
+
     fn with<T>(&self, act: impl FnOnce(&dyn DiskFile) -> Result<T, DiskError>) -> Result<T, DiskError> {
         self.0.touch();
         {
@@ -150,10 +159,7 @@ impl DiskFile for OnDemandFile {
     }
 
     fn write_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> Result<(), DiskError> {
-        self.with(|file| {
-            self.0.writes.fetch_add(1, Ordering::AcqRel);
-            file.write_at(pieces, offset)
-        })
+        self.change(|file| file.write_at(pieces, offset))
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {
@@ -166,17 +172,11 @@ impl DiskFile for OnDemandFile {
     }
 
     fn truncate(&self, length: u64) -> Result<(), DiskError> {
-        self.with(|file| {
-            self.0.writes.fetch_add(1, Ordering::AcqRel);
-            file.truncate(length)
-        })
+        self.change(|file| file.truncate(length))
     }
 
     fn punch_hole(&self, offset: u64, length: u64) -> Result<bool, DiskError> {
-        self.with(|file| {
-            self.0.writes.fetch_add(1, Ordering::AcqRel);
-            file.punch_hole(offset, length)
-        })
+        self.change(|file| file.punch_hole(offset, length))
     }
 
     fn occupied(&self) -> Result<u64, DiskError> {

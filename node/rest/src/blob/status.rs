@@ -102,7 +102,7 @@ pub(crate) async fn cluster(State(state): State<BlobState>, request: Request) ->
 }
 
 pub(crate) async fn vacuum(request: Request) -> Response {
-    let text = "volumes are not compacted yet: what is deleted is no longer read, and keeps its space";
+    let text = "no vacuum is needed: the space of deleted data is returned automatically";
     refuse(request.uri(), StatusCode::NOT_IMPLEMENTED, text)
 }
 

@@ -138,7 +138,7 @@ impl Gateway {
         let access_point_alias = Some(false);
         let output = dto::HeadBucketOutput { bucket_region, access_point_alias, ..Default::default() };
         let mut response = S3Response::new(output);
-        // Computing the usage reads all partitions, and only the owner may request it.
+        // Computing the usage reads all partitions, so anonymous clients may not request it.
         if request.headers.contains_key(USAGE_HEADER) && principal_of(&request.extensions).is_ok() {
             self.add_usage(&row, &request.extensions, &mut response.headers).await?;
         }

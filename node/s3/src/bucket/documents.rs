@@ -193,7 +193,7 @@ fn checked_cors(cors: dto::CORSConfiguration) -> S3Result<dto::CORSConfiguration
 }
 
 /// # Errors
-/// `InvalidTag`, `MalformedXML` for more than `count_max`.
+/// `InvalidTag`, also for more tags than `count_max`.
 pub(crate) fn check_tag_texts(tags: &[(String, String)], count_max: usize) -> S3Result<()> {
     let invalid = |text: &str| Err(error(S3ErrorCode::InvalidTag, text));
     if tags.len() > count_max {

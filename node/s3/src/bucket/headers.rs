@@ -1,4 +1,4 @@
-//! Headers that a bucket adds to every response: its region, which clients also read from errors, and
+//! Headers that a bucket adds to responses: its region, which clients also read from errors, and
 //! `x-amz-request-charged` if the requester pays.
 
 use http::{HeaderMap, HeaderName, HeaderValue};

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - `committed` ≤ what is durable here and on each secondary, is the end of a batch, and never decreases.
-//! - Nothing is committed after the primary was fenced or has failed: a fenced primary never acknowledges late (rule
-//!   1).
+//! - Nothing is committed after the primary was fenced or has failed: a fenced primary never acknowledges late
+//!   (seal-keeps-acknowledged).
 //! - Batches are sent, written and committed in order; at most `WINDOW_BATCHES_MAX` of them, and about
 //!   `WINDOW_BYTES_MAX` bytes, are in flight.
 

@@ -76,6 +76,7 @@ pub(super) fn attributes(form: &Form) -> S3Result<Attributes> {
     let metadata: HashMap<String, String> = form
         .fields
         .iter()
+        .rev() // the map keeps the last of equal names
         .filter_map(|(name, value)| Some((name.strip_prefix(METADATA)?.to_owned(), value.clone())))
         .collect();
     let headers = AttributeHeaders {
