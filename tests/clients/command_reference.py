@@ -46,7 +46,9 @@ def sentence(text):
 
 
 def table(entries):
-    entries = [(name.replace("|", "\\|"), text) for name, text in entries if name not in ("-h, --help", "-V, --version")]
+    entries = [
+        (name.replace("|", "\\|"), text) for name, text in entries if name not in ("-h, --help", "-V, --version")
+    ]
     rows = [f"| `{name}` | {sentence(text)} |" for name, text in entries]
     return ["", "| option | meaning |", "|---|---|", *rows] if rows else []
 

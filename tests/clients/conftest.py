@@ -73,7 +73,9 @@ class Cluster:
         self.admin = (ready["access_key"], ready["secret_key"])
 
     def cli(self, *words):
-        done = subprocess.run([self.program, *words, "--ready-file", str(self.ready_file)], capture_output=True, text=True)
+        done = subprocess.run(
+            [self.program, *words, "--ready-file", str(self.ready_file)], capture_output=True, text=True
+        )
         assert done.returncode == 0, f"{words}: {done.stdout} {done.stderr}"
         return done.stdout
 
@@ -126,13 +128,26 @@ def cluster():
     cluster = Cluster()
     try:
         for name, (access_key, secret_key) in KEYS.items():
-            cluster.cli("user", "create", name, "--access-key", access_key, "--secret-key", secret_key,
-                        "--id", name, "--display-name", name, "--email", f"{name}@example.com")
+            cluster.cli(
+                "user",
+                "create",
+                name,
+                "--access-key",
+                access_key,
+                "--secret-key",
+                secret_key,
+                "--id",
+                name,
+                "--display-name",
+                name,
+                "--email",
+                f"{name}@example.com",
+            )
         cluster.settle()
         yield cluster
         assert cluster.process.poll() is None, "the cluster exited unexpectedly"
         log = (cluster.directory / "log").read_text(errors="replace")
-        assert "panicked" not in log, log[max(0, log.index("panicked") - 200):][:2000]
+        assert "panicked" not in log, log[max(0, log.index("panicked") - 200) :][:2000]
     finally:
         cluster.stop()
 
@@ -148,16 +163,26 @@ class Clients:
     def __call__(self, user="ann", datacenter="dc-a", region=None, **config):
         wanted = (user, datacenter, region, tuple(sorted((name, str(value)) for name, value in config.items())))
         if wanted not in self.made:
-            settings = {"signature_version": "s3v4", "s3": {"addressing_style": "path"},
-                        "retries": {"total_max_attempts": 1}, "read_timeout": 60, **config}
+            settings = {
+                "signature_version": "s3v4",
+                "s3": {"addressing_style": "path"},
+                "retries": {"total_max_attempts": 1},
+                "read_timeout": 60,
+                **config,
+            }
             keys = (None, None)
             if user is None:
                 settings["signature_version"] = UNSIGNED
             else:
                 keys = self.cluster.admin if user == "admin" else KEYS[user]
             self.made[wanted] = self.session.client(
-                "s3", endpoint_url=self.cluster.datacenters[datacenter]["s3"], region_name=region or datacenter,
-                aws_access_key_id=keys[0], aws_secret_access_key=keys[1], config=Config(**settings))
+                "s3",
+                endpoint_url=self.cluster.datacenters[datacenter]["s3"],
+                region_name=region or datacenter,
+                aws_access_key_id=keys[0],
+                aws_secret_access_key=keys[1],
+                config=Config(**settings),
+            )
         return self.made[wanted]
 
 
@@ -265,8 +290,19 @@ class Raw:
     def endpoint(self, datacenter):
         return self.cluster.datacenters[datacenter]["s3"]
 
-    def __call__(self, method, path, headers=None, body=b"", user="ann", datacenter="dc-a", after=None, drop=(),
-                 length=True, presign=None):
+    def __call__(
+        self,
+        method,
+        path,
+        headers=None,
+        body=b"",
+        user="ann",
+        datacenter="dc-a",
+        after=None,
+        drop=(),
+        length=True,
+        presign=None,
+    ):
         """`headers` are signed; `after` is added to the signed request and `drop` removed from it."""
         url = self.endpoint(datacenter) + path
         signed_body = body if presign is None else b""  # botocore would treat it as a form and add it to the URL

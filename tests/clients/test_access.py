@@ -11,23 +11,38 @@ LOGS = "http://acs.amazonaws.com/groups/s3/LogDelivery"
 
 
 def grants(answer):
-    return sorted((grant["Grantee"].get("URI") or grant["Grantee"]["ID"], grant["Permission"]) for grant in answer["Grants"])
+    return sorted(
+        (grant["Grantee"].get("URI") or grant["Grantee"]["ID"], grant["Permission"]) for grant in answer["Grants"]
+    )
 
 
 class TestLists:
-    @pytest.mark.parametrize("canned, wanted", [
-        ("private", []), ("public-read", [(ALL, "READ")]), ("public-read-write", [(ALL, "READ"), (ALL, "WRITE")]),
-        ("authenticated-read", [(KNOWN, "READ")]), ("log-delivery-write", [(LOGS, "READ_ACP"), (LOGS, "WRITE")]),
-    ])
+    @pytest.mark.parametrize(
+        "canned, wanted",
+        [
+            ("private", []),
+            ("public-read", [(ALL, "READ")]),
+            ("public-read-write", [(ALL, "READ"), (ALL, "WRITE")]),
+            ("authenticated-read", [(KNOWN, "READ")]),
+            ("log-delivery-write", [(LOGS, "READ_ACP"), (LOGS, "WRITE")]),
+        ],
+    )
     def test_canned_acl_of_a_bucket(self, s3, bucket, canned, wanted):
         s3.put_bucket_acl(Bucket=bucket, ACL=canned)
         answer = s3.get_bucket_acl(Bucket=bucket)
         assert grants(answer) == sorted([("ann", "FULL_CONTROL"), *wanted]) and answer["Owner"]["ID"] == "ann"
 
-    @pytest.mark.parametrize("canned, wanted", [
-        ("private", []), ("public-read", [(ALL, "READ")]), ("public-read-write", [(ALL, "READ"), (ALL, "WRITE")]), ("authenticated-read", [(KNOWN, "READ")]),
-        ("bucket-owner-read", []), ("bucket-owner-full-control", []),
-    ])
+    @pytest.mark.parametrize(
+        "canned, wanted",
+        [
+            ("private", []),
+            ("public-read", [(ALL, "READ")]),
+            ("public-read-write", [(ALL, "READ"), (ALL, "WRITE")]),
+            ("authenticated-read", [(KNOWN, "READ")]),
+            ("bucket-owner-read", []),
+            ("bucket-owner-full-control", []),
+        ],
+    )
     def test_canned_acl_of_an_object(self, s3, bucket, canned, wanted):
         s3.put_object(Bucket=bucket, Key="k", ACL=canned)
         assert grants(s3.get_object_acl(Bucket=bucket, Key="k")) == sorted([("ann", "FULL_CONTROL"), *wanted])
@@ -44,8 +59,12 @@ class TestLists:
         assert (answer.status, answer.code) == (400, "InvalidArgument")
 
     def test_grants_by_headers(self, s3, bucket):
-        s3.put_object(Bucket=bucket, Key="k", GrantRead='id="bob"', GrantReadACP=f'uri="{ALL}"', GrantFullControl='id="ann"')
-        assert grants(s3.get_object_acl(Bucket=bucket, Key="k")) == sorted([("bob", "READ"), (ALL, "READ_ACP"), ("ann", "FULL_CONTROL")])
+        s3.put_object(
+            Bucket=bucket, Key="k", GrantRead='id="bob"', GrantReadACP=f'uri="{ALL}"', GrantFullControl='id="ann"'
+        )
+        assert grants(s3.get_object_acl(Bucket=bucket, Key="k")) == sorted(
+            [("bob", "READ"), (ALL, "READ_ACP"), ("ann", "FULL_CONTROL")]
+        )
         s3.put_bucket_acl(Bucket=bucket, GrantWrite="id=bob", GrantFullControl="id=ann")
         assert grants(s3.get_bucket_acl(Bucket=bucket)) == [("ann", "FULL_CONTROL"), ("bob", "WRITE")]
 
@@ -55,7 +74,13 @@ class TestLists:
 
     def test_grants_by_document(self, s3, bob, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-        policy = {"Owner": {"ID": "ann"}, "Grants": [{"Grantee": {"Type": "CanonicalUser", "ID": "bob"}, "Permission": "READ"}, {"Grantee": {"Type": "CanonicalUser", "ID": "ann"}, "Permission": "FULL_CONTROL"}]}
+        policy = {
+            "Owner": {"ID": "ann"},
+            "Grants": [
+                {"Grantee": {"Type": "CanonicalUser", "ID": "bob"}, "Permission": "READ"},
+                {"Grantee": {"Type": "CanonicalUser", "ID": "ann"}, "Permission": "FULL_CONTROL"},
+            ],
+        }
         s3.put_object_acl(Bucket=bucket, Key="k", AccessControlPolicy=policy)
         assert body(bob.get_object(Bucket=bucket, Key="k")) == b"x"
         with refused(403, "AccessDenied"):
@@ -64,7 +89,12 @@ class TestLists:
         assert {grant["Grantee"].get("DisplayName") for grant in answer["Grants"]} <= {"ann", "bob", None}
 
     def test_grants_by_email(self, s3, bucket):
-        policy = {"Owner": {"ID": "ann"}, "Grants": [{"Grantee": {"Type": "AmazonCustomerByEmail", "EmailAddress": "bob@example.com"}, "Permission": "READ"}]}
+        policy = {
+            "Owner": {"ID": "ann"},
+            "Grants": [
+                {"Grantee": {"Type": "AmazonCustomerByEmail", "EmailAddress": "bob@example.com"}, "Permission": "READ"}
+            ],
+        }
         s3.put_bucket_acl(Bucket=bucket, AccessControlPolicy=policy)
         assert grants(s3.get_bucket_acl(Bucket=bucket)) == [("bob", "READ")]
         policy["Grants"][0]["Grantee"]["EmailAddress"] = "nobody@example.com"
@@ -72,7 +102,10 @@ class TestLists:
             s3.put_bucket_acl(Bucket=bucket, AccessControlPolicy=policy)
 
     def test_an_unknown_grantee_is_refused(self, s3, bucket):
-        policy = {"Owner": {"ID": "ann"}, "Grants": [{"Grantee": {"Type": "CanonicalUser", "ID": "no-such-user"}, "Permission": "READ"}]}
+        policy = {
+            "Owner": {"ID": "ann"},
+            "Grants": [{"Grantee": {"Type": "CanonicalUser", "ID": "no-such-user"}, "Permission": "READ"}],
+        }
         with refused(400, "InvalidArgument"):
             s3.put_bucket_acl(Bucket=bucket, AccessControlPolicy=policy)
 
@@ -85,17 +118,41 @@ class TestLists:
         assert (answer.status, answer.code) == (400, "UnexpectedContent")
 
     def test_an_unknown_permission_is_refused(self, raw, bucket):
-        document = (b'<AccessControlPolicy xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"><Owner><ID>ann</ID></Owner><AccessControlList><Grant>'
-                    b'<Grantee xsi:type="CanonicalUser"><ID>bob</ID></Grantee><Permission>EVERYTHING</Permission></Grant></AccessControlList></AccessControlPolicy>')
+        document = (
+            b'<AccessControlPolicy xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"><Owner><ID>ann</ID></Owner><AccessControlList><Grant>'
+            b'<Grantee xsi:type="CanonicalUser"><ID>bob</ID></Grantee><Permission>EVERYTHING</Permission></Grant></AccessControlList></AccessControlPolicy>'
+        )
         answer = raw("PUT", f"/{bucket}?acl", body=document)
-        assert (answer.status, answer.code) == (400, "MalformedACLError") or (answer.status, answer.code) == (400, "MalformedXML")
+        assert (answer.status, answer.code) == (400, "MalformedACLError") or (answer.status, answer.code) == (
+            400,
+            "MalformedXML",
+        )
 
-    @pytest.mark.parametrize("permission, may", [("READ", {"list"}), ("WRITE", {"put"}), ("READ_ACP", {"acl"}), ("WRITE_ACP", {"put_acl"}), ("FULL_CONTROL", {"list", "put", "acl", "put_acl"})])
+    @pytest.mark.parametrize(
+        "permission, may",
+        [
+            ("READ", {"list"}),
+            ("WRITE", {"put"}),
+            ("READ_ACP", {"acl"}),
+            ("WRITE_ACP", {"put_acl"}),
+            ("FULL_CONTROL", {"list", "put", "acl", "put_acl"}),
+        ],
+    )
     def test_grants_on_a_bucket_allow_their_operations(self, s3, bob, bucket, permission, may):
-        keyword = {"READ": "GrantRead", "WRITE": "GrantWrite", "READ_ACP": "GrantReadACP", "WRITE_ACP": "GrantWriteACP", "FULL_CONTROL": "GrantFullControl"}[permission]
+        keyword = {
+            "READ": "GrantRead",
+            "WRITE": "GrantWrite",
+            "READ_ACP": "GrantReadACP",
+            "WRITE_ACP": "GrantWriteACP",
+            "FULL_CONTROL": "GrantFullControl",
+        }[permission]
         s3.put_bucket_acl(Bucket=bucket, **{keyword: "id=bob"})
-        calls = {"list": lambda: bob.list_objects_v2(Bucket=bucket), "put": lambda: bob.put_object(Bucket=bucket, Key="k"),
-                 "acl": lambda: bob.get_bucket_acl(Bucket=bucket), "put_acl": lambda: bob.put_bucket_acl(Bucket=bucket, **{keyword: "id=bob"})}
+        calls = {
+            "list": lambda: bob.list_objects_v2(Bucket=bucket),
+            "put": lambda: bob.put_object(Bucket=bucket, Key="k"),
+            "acl": lambda: bob.get_bucket_acl(Bucket=bucket),
+            "put_acl": lambda: bob.put_bucket_acl(Bucket=bucket, **{keyword: "id=bob"}),
+        }
         for name, call in calls.items():
             if name in may:
                 assert status(call()) == 200
@@ -103,15 +160,26 @@ class TestLists:
                 with refused(403, "AccessDenied"):
                     call()
 
-    @pytest.mark.parametrize("bucket_list, object_list, may", [
-        ("private", "private", set()), ("private", "public-read", {"get"}), ("public-read", "private", {"list"}), ("public-read-write", "private", {"list", "put", "delete"}),
-        ("public-read-write", "public-read", {"get", "list", "put", "delete"}), ("authenticated-read", "authenticated-read", set()),
-    ])
+    @pytest.mark.parametrize(
+        "bucket_list, object_list, may",
+        [
+            ("private", "private", set()),
+            ("private", "public-read", {"get"}),
+            ("public-read", "private", {"list"}),
+            ("public-read-write", "private", {"list", "put", "delete"}),
+            ("public-read-write", "public-read", {"get", "list", "put", "delete"}),
+            ("authenticated-read", "authenticated-read", set()),
+        ],
+    )
     def test_anonymous_clients_need_a_grant(self, s3, nobody, bucket, bucket_list, object_list, may):
         s3.put_bucket_acl(Bucket=bucket, ACL=bucket_list)
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL=object_list)
-        calls = {"get": lambda: nobody.get_object(Bucket=bucket, Key="k"), "list": lambda: nobody.list_objects(Bucket=bucket),
-                 "put": lambda: nobody.put_object(Bucket=bucket, Key="new"), "delete": lambda: nobody.delete_object(Bucket=bucket, Key="k")}
+        calls = {
+            "get": lambda: nobody.get_object(Bucket=bucket, Key="k"),
+            "list": lambda: nobody.list_objects(Bucket=bucket),
+            "put": lambda: nobody.put_object(Bucket=bucket, Key="new"),
+            "delete": lambda: nobody.delete_object(Bucket=bucket, Key="k"),
+        }
         for name, call in calls.items():
             if name in may:
                 assert status(call()) in (200, 204)
@@ -136,7 +204,15 @@ class TestLists:
 
 
 def policy(bucket, *statements):
-    filled = [{"Effect": "Allow", "Principal": "*", "Resource": [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"], **each} for each in statements]
+    filled = [
+        {
+            "Effect": "Allow",
+            "Principal": "*",
+            "Resource": [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"],
+            **each,
+        }
+        for each in statements
+    ]
     return json.dumps({"Version": "2012-10-17", "Statement": filled})
 
 
@@ -153,13 +229,19 @@ class TestPolicies:
     def test_a_public_policy_allows_anonymous_reads(self, s3, nobody, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
         s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": ["s3:GetObject", "s3:ListBucket"]}))
-        assert body(nobody.get_object(Bucket=bucket, Key="k")) == b"x" and nobody.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
+        assert (
+            body(nobody.get_object(Bucket=bucket, Key="k")) == b"x"
+            and nobody.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
+        )
         with refused(404, "NoSuchKey"):
             nobody.get_object(Bucket=bucket, Key="nothing")
         with refused(403, "AccessDenied"):
             nobody.put_object(Bucket=bucket, Key="k")
 
-    @pytest.mark.parametrize("principal", [{"AWS": "arn:aws:iam::bob:root"}, {"AWS": "bob"}, {"AWS": ["arn:aws:iam::bob:root"]}, {"AWS": "*"}])
+    @pytest.mark.parametrize(
+        "principal",
+        [{"AWS": "arn:aws:iam::bob:root"}, {"AWS": "bob"}, {"AWS": ["arn:aws:iam::bob:root"]}, {"AWS": "*"}],
+    )
     def test_a_policy_for_another_account(self, s3, bob, nobody, bucket, principal):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
         s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": principal}))
@@ -170,7 +252,14 @@ class TestPolicies:
     def test_a_deny_wins(self, s3, bob, bucket):
         s3.put_object(Bucket=bucket, Key="a/k", Body=b"x")
         s3.put_object(Bucket=bucket, Key="b/k", Body=b"x")
-        s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:*"}, {"Effect": "Deny", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/b/*"}))
+        s3.put_bucket_policy(
+            Bucket=bucket,
+            Policy=policy(
+                bucket,
+                {"Action": "s3:*"},
+                {"Effect": "Deny", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/b/*"},
+            ),
+        )
         assert body(bob.get_object(Bucket=bucket, Key="a/k")) == b"x"
         with refused(403, "AccessDenied"):
             bob.get_object(Bucket=bucket, Key="b/k")
@@ -180,9 +269,14 @@ class TestPolicies:
     def test_conditions_on_tags_and_prefix(self, s3, bob, bucket):
         s3.put_object(Bucket=bucket, Key="open/k", Body=b"x", Tagging="security=public")
         s3.put_object(Bucket=bucket, Key="closed", Body=b"x", Tagging="security=private")
-        s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket,
-            {"Action": "s3:GetObject", "Condition": {"StringEquals": {"s3:ExistingObjectTag/security": "public"}}},
-            {"Action": "s3:ListBucket", "Condition": {"StringLike": {"s3:prefix": "open/*"}}}))
+        s3.put_bucket_policy(
+            Bucket=bucket,
+            Policy=policy(
+                bucket,
+                {"Action": "s3:GetObject", "Condition": {"StringEquals": {"s3:ExistingObjectTag/security": "public"}}},
+                {"Action": "s3:ListBucket", "Condition": {"StringLike": {"s3:prefix": "open/*"}}},
+            ),
+        )
         assert body(bob.get_object(Bucket=bucket, Key="open/k")) == b"x"
         with refused(403, "AccessDenied"):
             bob.get_object(Bucket=bucket, Key="closed")
@@ -191,8 +285,14 @@ class TestPolicies:
             bob.list_objects_v2(Bucket=bucket)
 
     def test_a_missing_object_is_reported_to_callers_who_may_list(self, s3, bob, bucket):
-        s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject"},
-            {"Action": "s3:ListBucket", "Condition": {"StringLike": {"s3:prefix": "open/*"}}}))
+        s3.put_bucket_policy(
+            Bucket=bucket,
+            Policy=policy(
+                bucket,
+                {"Action": "s3:GetObject"},
+                {"Action": "s3:ListBucket", "Condition": {"StringLike": {"s3:prefix": "open/*"}}},
+            ),
+        )
         for read in (bob.head_object, bob.get_object):
             for key, wanted in (("open/k", 404), ("closed/k", 403)):
                 with pytest.raises(bob.exceptions.ClientError) as caught:
@@ -200,15 +300,28 @@ class TestPolicies:
                 assert status(caught.value.response) == wanted
 
     def test_conditions_on_headers_of_a_put(self, s3, bob, bucket):
-        s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket,
-            {"Action": ["s3:PutObject", "s3:PutObjectAcl", "s3:PutObjectTagging"], "Condition": {"StringEquals": {"s3:x-amz-acl": "public-read"}}}))
+        s3.put_bucket_policy(
+            Bucket=bucket,
+            Policy=policy(
+                bucket,
+                {
+                    "Action": ["s3:PutObject", "s3:PutObjectAcl", "s3:PutObjectTagging"],
+                    "Condition": {"StringEquals": {"s3:x-amz-acl": "public-read"}},
+                },
+            ),
+        )
         bob.put_object(Bucket=bucket, Key="k", ACL="public-read")
         with refused(403, "AccessDenied"):
             bob.put_object(Bucket=bucket, Key="k")
 
     def test_a_condition_on_the_referer(self, s3, raw, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-        s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject", "Condition": {"StringLike": {"aws:Referer": "http://example.com/*"}}}))
+        s3.put_bucket_policy(
+            Bucket=bucket,
+            Policy=policy(
+                bucket, {"Action": "s3:GetObject", "Condition": {"StringLike": {"aws:Referer": "http://example.com/*"}}}
+            ),
+        )
         assert raw("GET", f"/{bucket}/k", {"Referer": "http://example.com/page"}, user=None).status == 200
         assert raw("GET", f"/{bucket}/k", user=None).status == 403
 
@@ -219,38 +332,97 @@ class TestPolicies:
         with refused(403, "AccessDenied"):
             bob.get_object(Bucket=versioned, Key="k", VersionId=version)
 
-    @pytest.mark.parametrize("action, of_keys", [("s3:Fly", True), (["s3:GetObject", "s3:Fly"], True), ("s3:ListBucket", True), ("s3:GetObject", False)])
+    @pytest.mark.parametrize(
+        "action, of_keys",
+        [("s3:Fly", True), (["s3:GetObject", "s3:Fly"], True), ("s3:ListBucket", True), ("s3:GetObject", False)],
+    )
     def test_unknown_actions_are_refused(self, s3, bucket, action, of_keys):
         resource = f"arn:aws:s3:::{bucket}" + ("/*" if of_keys else "")
         with refused(400, "MalformedPolicy"):
-            s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [
-                {"Effect": "Allow", "Principal": "*", "Action": action, "Resource": resource}]}))
+            s3.put_bucket_policy(
+                Bucket=bucket,
+                Policy=json.dumps(
+                    {
+                        "Version": "2012-10-17",
+                        "Statement": [{"Effect": "Allow", "Principal": "*", "Action": action, "Resource": resource}],
+                    }
+                ),
+            )
 
-    @pytest.mark.parametrize("document", ["", "nonsense", "{}", json.dumps({"Version": "2012-10-17", "Statement": []}), json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Maybe", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::x/*"}]}),
-        json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::some-other-bucket/*"}]})])
+    @pytest.mark.parametrize(
+        "document",
+        [
+            "",
+            "nonsense",
+            "{}",
+            json.dumps({"Version": "2012-10-17", "Statement": []}),
+            json.dumps(
+                {
+                    "Version": "2012-10-17",
+                    "Statement": [
+                        {"Effect": "Maybe", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::x/*"}
+                    ],
+                }
+            ),
+            json.dumps(
+                {
+                    "Version": "2012-10-17",
+                    "Statement": [
+                        {
+                            "Effect": "Allow",
+                            "Principal": "*",
+                            "Action": "s3:GetObject",
+                            "Resource": "arn:aws:s3:::some-other-bucket/*",
+                        }
+                    ],
+                }
+            ),
+        ],
+    )
     def test_malformed_policies_are_refused(self, raw, bucket, document):
         answer = raw("PUT", f"/{bucket}?policy", body=document.encode())
-        assert (answer.status, answer.code) in ([(400, "MalformedPolicy"), (400, "MissingRequestBodyError")] if not document else [(400, "MalformedPolicy")])
+        assert (answer.status, answer.code) in (
+            [(400, "MalformedPolicy"), (400, "MissingRequestBodyError")] if not document else [(400, "MalformedPolicy")]
+        )
 
     def test_the_policy_status_says_whether_it_is_public(self, s3, bucket):
         s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject"}))
         assert s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"] is True
-        s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": {"AWS": "arn:aws:iam::bob:root"}}))
+        s3.put_bucket_policy(
+            Bucket=bucket,
+            Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": {"AWS": "arn:aws:iam::bob:root"}}),
+        )
         assert s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"] is False
 
-    @pytest.mark.parametrize("principal", [{"AWS": "arn:aws:iam::ann:user/nobody-here"}, {"AWS": ["bob", "no-such-account"]}, {"CanonicalUser": "no-such-account"}])
+    @pytest.mark.parametrize(
+        "principal",
+        [
+            {"AWS": "arn:aws:iam::ann:user/nobody-here"},
+            {"AWS": ["bob", "no-such-account"]},
+            {"CanonicalUser": "no-such-account"},
+        ],
+    )
     def test_unknown_principals_are_refused(self, s3, bucket, principal):
         with refused(400, "MalformedPolicy"):
-            s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": principal}))
+            s3.put_bucket_policy(
+                Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": principal})
+            )
 
     def test_accounts_of_aws_are_accepted_as_principals(self, s3, bucket):
         """Common templates contain accounts of AWS services; these get no access here."""
-        s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:PutObject", "Principal": {"AWS": "arn:aws:iam::127311923021:root"}}))
+        s3.put_bucket_policy(
+            Bucket=bucket,
+            Policy=policy(bucket, {"Action": "s3:PutObject", "Principal": {"AWS": "arn:aws:iam::127311923021:root"}}),
+        )
 
     def test_only_the_buckets_account_manages_its_policy(self, s3, bob, bucket):
         document = policy(bucket, {"Action": "s3:*", "Principal": {"AWS": "bob"}})
         s3.put_bucket_policy(Bucket=bucket, Policy=document)
-        for call in (lambda: bob.get_bucket_policy(Bucket=bucket), lambda: bob.put_bucket_policy(Bucket=bucket, Policy=document), lambda: bob.delete_bucket_policy(Bucket=bucket)):
+        for call in (
+            lambda: bob.get_bucket_policy(Bucket=bucket),
+            lambda: bob.put_bucket_policy(Bucket=bucket, Policy=document),
+            lambda: bob.delete_bucket_policy(Bucket=bucket),
+        ):
             with refused(405, "MethodNotAllowed"):
                 call()
 
@@ -259,7 +431,12 @@ class TestPolicies:
             bob.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:*"}))
 
 
-BLOCK = {"BlockPublicAcls": False, "IgnorePublicAcls": False, "BlockPublicPolicy": False, "RestrictPublicBuckets": False}
+BLOCK = {
+    "BlockPublicAcls": False,
+    "IgnorePublicAcls": False,
+    "BlockPublicPolicy": False,
+    "RestrictPublicBuckets": False,
+}
 
 
 class TestPublicAccessBlock:
@@ -299,13 +476,18 @@ class TestPublicAccessBlock:
         s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={**BLOCK, "BlockPublicPolicy": True})
         with refused(403, "AccessDenied"):
             s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject"}))
-        s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": {"AWS": "arn:aws:iam::bob:root"}}))
+        s3.put_bucket_policy(
+            Bucket=bucket,
+            Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": {"AWS": "arn:aws:iam::bob:root"}}),
+        )
 
     def test_public_buckets_are_restricted(self, s3, nobody, bob, bucket):
         s3.put_object(Bucket=bucket, Key="k")
         s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject"}))
         assert status(nobody.get_object(Bucket=bucket, Key="k")) == 200
-        s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={**BLOCK, "RestrictPublicBuckets": True})
+        s3.put_public_access_block(
+            Bucket=bucket, PublicAccessBlockConfiguration={**BLOCK, "RestrictPublicBuckets": True}
+        )
         for client in (nobody, bob):
             with refused(403, "AccessDenied"):
                 client.get_object(Bucket=bucket, Key="k")

@@ -6,7 +6,9 @@ import pytest
 from conftest import body, fresh_name, headers, refused, status
 
 
-@pytest.mark.parametrize("more", [{"ACL": "public-read"}, {"GrantRead": "id=bob"}, {"ObjectLockEnabledForBucket": True}])
+@pytest.mark.parametrize(
+    "more", [{"ACL": "public-read"}, {"GrantRead": "id=bob"}, {"ObjectLockEnabledForBucket": True}]
+)
 def test_creating_an_existing_bucket_does_not_change_it(s3, bucket, more):
     with refused(409, "BucketAlreadyOwnedByYou"):
         s3.create_bucket(Bucket=bucket, **more)
@@ -36,7 +38,9 @@ def test_buckets_of_a_region(s3):
     for region in ("dc-a", "dc-b"):
         s3.create_bucket(Bucket=f"{prefix}-{region}", CreateBucketConfiguration={"LocationConstraint": region})
     for region in ("dc-a", "dc-b"):
-        assert [entry["Name"] for entry in s3.list_buckets(Prefix=prefix, BucketRegion=region)["Buckets"]] == [f"{prefix}-{region}"]
+        assert [entry["Name"] for entry in s3.list_buckets(Prefix=prefix, BucketRegion=region)["Buckets"]] == [
+            f"{prefix}-{region}"
+        ]
 
 
 def test_refusals_contain_the_region(raw, bucket):
@@ -74,13 +78,35 @@ class TestRequesterPays:
 
 class TestReplication:
     def put(self, s3, bucket, **changes):
-        rule = {"ID": "a", "Status": "Enabled", "Priority": 1, "Filter": {"Prefix": ""}, "DeleteMarkerReplication": {"Status": "Disabled"}, "Destination": {"Bucket": "arn:aws:s3:::other"}, **changes}
-        rules = [{name: value for name, value in each.items() if value is not None} for each in (rule, {**rule, "ID": changes.get("ID", "b"), "Priority": changes.get("Priority", 2)})]
-        return s3.put_bucket_replication(Bucket=bucket, ReplicationConfiguration={"Role": "arn:aws:iam::ann:role/r", "Rules": rules})
+        rule = {
+            "ID": "a",
+            "Status": "Enabled",
+            "Priority": 1,
+            "Filter": {"Prefix": ""},
+            "DeleteMarkerReplication": {"Status": "Disabled"},
+            "Destination": {"Bucket": "arn:aws:s3:::other"},
+            **changes,
+        }
+        rules = [
+            {name: value for name, value in each.items() if value is not None}
+            for each in (rule, {**rule, "ID": changes.get("ID", "b"), "Priority": changes.get("Priority", 2)})
+        ]
+        return s3.put_bucket_replication(
+            Bucket=bucket, ReplicationConfiguration={"Role": "arn:aws:iam::ann:role/r", "Rules": rules}
+        )
 
-    @pytest.mark.parametrize("changes, code", [
-        ({"ID": "a"}, "InvalidArgument"), ({"Priority": 1}, "InvalidRequest"), ({"Priority": None}, "InvalidRequest"), ({"DeleteMarkerReplication": None}, "InvalidRequest"),
-        ({"Prefix": "x"}, "MalformedXML"), ({"Filter": None}, "MalformedXML"), ({"Destination": {"Bucket": "other"}}, "InvalidArgument")])
+    @pytest.mark.parametrize(
+        "changes, code",
+        [
+            ({"ID": "a"}, "InvalidArgument"),
+            ({"Priority": 1}, "InvalidRequest"),
+            ({"Priority": None}, "InvalidRequest"),
+            ({"DeleteMarkerReplication": None}, "InvalidRequest"),
+            ({"Prefix": "x"}, "MalformedXML"),
+            ({"Filter": None}, "MalformedXML"),
+            ({"Destination": {"Bucket": "other"}}, "InvalidArgument"),
+        ],
+    )
     def test_invalid_replication_rules_are_refused(self, s3, versioned, changes, code):
         self.put(s3, versioned)
         with refused(400, code):
@@ -99,13 +125,28 @@ def test_unsupported_configurations_are_refused(s3, raw, bucket):
     s3.create_bucket(Bucket=dotted)
     with refused(400, "InvalidRequest"):
         s3.put_bucket_accelerate_configuration(Bucket=dotted, AccelerateConfiguration={"Status": "Enabled"})
-    answer = raw("PUT", f"/{bucket}?versioning", body=b"<VersioningConfiguration><Status>Enabled</Status><MfaDelete>Maybe</MfaDelete></VersioningConfiguration>")
+    answer = raw(
+        "PUT",
+        f"/{bucket}?versioning",
+        body=b"<VersioningConfiguration><Status>Enabled</Status><MfaDelete>Maybe</MfaDelete></VersioningConfiguration>",
+    )
     assert (answer.status, answer.code) == (400, "MalformedXML")
     with refused(501, "NotImplemented"):  # no notification would be sent
-        s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={"EventBridgeConfiguration": {}})
+        s3.put_bucket_notification_configuration(
+            Bucket=bucket, NotificationConfiguration={"EventBridgeConfiguration": {}}
+        )
 
 
-@pytest.mark.parametrize("key, value, good", [("a b", "c.d:e/f=g+h-i@j_k", True), ("日本", "ключ", True), ("a!", "b", False), ("a", "b*", False), ("a<b", "c", False)])
+@pytest.mark.parametrize(
+    "key, value, good",
+    [
+        ("a b", "c.d:e/f=g+h-i@j_k", True),
+        ("日本", "ключ", True),
+        ("a!", "b", False),
+        ("a", "b*", False),
+        ("a<b", "c", False),
+    ],
+)
 def test_bucket_tags_allow_the_characters_of_s3(s3, bucket, key, value, good):
     tagging = {"TagSet": [{"Key": key, "Value": value}]}
     if good:
@@ -119,11 +160,19 @@ def test_bucket_tags_allow_the_characters_of_s3(s3, bucket, key, value, good):
 def test_a_lifecycle_returns_its_minimum_object_size(s3, raw, bucket):
     """Terraform waits until the response contains the requested value."""
     rules = {"Rules": [{"ID": "a", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}}]}
-    for asked, returned in ({}, "all_storage_classes_128K"), ({"TransitionDefaultMinimumObjectSize": "varies_by_storage_class"}, "varies_by_storage_class"):
-        assert s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules, **asked)["TransitionDefaultMinimumObjectSize"] == returned
+    for asked, returned in (
+        ({}, "all_storage_classes_128K"),
+        ({"TransitionDefaultMinimumObjectSize": "varies_by_storage_class"}, "varies_by_storage_class"),
+    ):
+        assert (
+            s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules, **asked)[
+                "TransitionDefaultMinimumObjectSize"
+            ]
+            == returned
+        )
         answer = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
         assert answer["TransitionDefaultMinimumObjectSize"] == returned and answer["Rules"] == rules["Rules"]
-    assert "rule-id=\"a\"" in headers(s3.put_object(Bucket=bucket, Key="k"))["x-amz-expiration"]
+    assert 'rule-id="a"' in headers(s3.put_object(Bucket=bucket, Key="k"))["x-amz-expiration"]
     document = b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>"
     answer = raw("PUT", f"/{bucket}?lifecycle", {"x-amz-transition-default-minimum-object-size": "tiny"}, document)
     assert (answer.status, answer.code) == (400, "InvalidArgument")
@@ -135,9 +184,23 @@ class TestPolicyStatus:
         with refused(404, "NoSuchBucketPolicy"):
             s3.get_bucket_policy_status(Bucket=bucket)
 
-    @pytest.mark.parametrize("blocks, public", [(["10.0.0.0/8", "192.168.0.0/16"], False), (["8.0.0.0/7"], True), (["2001:db8::/32"], False), (["2001::/16"], True)])
+    @pytest.mark.parametrize(
+        "blocks, public",
+        [
+            (["10.0.0.0/8", "192.168.0.0/16"], False),
+            (["8.0.0.0/7"], True),
+            (["2001:db8::/32"], False),
+            (["2001::/16"], True),
+        ],
+    )
     def test_policies_for_all_addresses_are_public(self, s3, bucket, blocks, public):
-        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*", "Condition": {"IpAddress": {"aws:SourceIp": blocks}}}
+        statement = {
+            "Effect": "Allow",
+            "Principal": "*",
+            "Action": "s3:GetObject",
+            "Resource": f"arn:aws:s3:::{bucket}/*",
+            "Condition": {"IpAddress": {"aws:SourceIp": blocks}},
+        }
         s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
         assert s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"] is public
 
@@ -146,23 +209,59 @@ def test_enforced_ownership_gives_all_objects_to_the_owner(s3, bob, bucket):
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
     bob.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.put_bucket_acl(Bucket=bucket, ACL="private")
-    s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]})
+    s3.put_bucket_ownership_controls(
+        Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
+    )
     answer = s3.get_object_acl(Bucket=bucket, Key="k")
     assert answer["Owner"]["ID"] == "ann" and [grant["Grantee"]["ID"] for grant in answer["Grants"]] == ["ann"]
-    for entries in (s3.list_objects(Bucket=bucket)["Contents"], s3.list_objects_v2(Bucket=bucket, FetchOwner=True)["Contents"], s3.list_object_versions(Bucket=bucket)["Versions"]):
+    for entries in (
+        s3.list_objects(Bucket=bucket)["Contents"],
+        s3.list_objects_v2(Bucket=bucket, FetchOwner=True)["Contents"],
+        s3.list_object_versions(Bucket=bucket)["Versions"],
+    ):
         assert [entry["Owner"]["ID"] for entry in entries] == ["ann"]
-    assert body(s3.get_object(Bucket=bucket, Key="k")) == b"x" and status(s3.delete_object(Bucket=bucket, Key="k")) == 204
+    assert (
+        body(s3.get_object(Bucket=bucket, Key="k")) == b"x" and status(s3.delete_object(Bucket=bucket, Key="k")) == 204
+    )
 
 
-@pytest.mark.parametrize("query, root", [
-    ("acl", "AccessControlPolicy"), ("encryption", "ServerSideEncryptionConfiguration"), ("location", "LocationConstraint"), ("logging", "BucketLoggingStatus"), ("object-lock", "ObjectLockConfiguration"),
-    ("ownershipControls", "OwnershipControls"), ("policyStatus", "PolicyStatus"), ("publicAccessBlock", "PublicAccessBlockConfiguration"), ("replication", "ReplicationConfiguration"), ("versioning", "VersioningConfiguration")])
+@pytest.mark.parametrize(
+    "query, root",
+    [
+        ("acl", "AccessControlPolicy"),
+        ("encryption", "ServerSideEncryptionConfiguration"),
+        ("location", "LocationConstraint"),
+        ("logging", "BucketLoggingStatus"),
+        ("object-lock", "ObjectLockConfiguration"),
+        ("ownershipControls", "OwnershipControls"),
+        ("policyStatus", "PolicyStatus"),
+        ("publicAccessBlock", "PublicAccessBlockConfiguration"),
+        ("replication", "ReplicationConfiguration"),
+        ("versioning", "VersioningConfiguration"),
+    ],
+)
 def test_documents_have_their_namespace(s3, raw, locked, query, root):
-    s3.put_bucket_encryption(Bucket=locked, ServerSideEncryptionConfiguration={"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]})
+    s3.put_bucket_encryption(
+        Bucket=locked,
+        ServerSideEncryptionConfiguration={
+            "Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]
+        },
+    )
     s3.put_bucket_ownership_controls(Bucket=locked, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]})
     s3.put_public_access_block(Bucket=locked, PublicAccessBlockConfiguration={"BlockPublicAcls": True})
-    s3.put_bucket_replication(Bucket=locked, ReplicationConfiguration={"Role": "r", "Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::other"}}]})
-    statement = {"Effect": "Allow", "Principal": {"AWS": "bob"}, "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{locked}/*"}
+    s3.put_bucket_replication(
+        Bucket=locked,
+        ReplicationConfiguration={
+            "Role": "r",
+            "Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::other"}}],
+        },
+    )
+    statement = {
+        "Effect": "Allow",
+        "Principal": {"AWS": "bob"},
+        "Action": "s3:GetObject",
+        "Resource": f"arn:aws:s3:::{locked}/*",
+    }
     s3.put_bucket_policy(Bucket=locked, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
     answer = raw("GET", f"/{locked}?{query}")
     assert answer.status == 200 and f'<{root} xmlns="http://s3.amazonaws.com/doc/2006-03-01/">'.encode() in answer.body

@@ -12,7 +12,22 @@ def test_a_name_of_bad_length_or_shape_is_refused(raw, name):
     assert (answer.status, answer.code) == (400, "InvalidBucketName")
 
 
-@pytest.mark.parametrize("name", ["Upper", "under_score", "-dash", "dash-", "dots..two", "dot.-dash", "dash-.dot", ".dot", "dot.", "a!b", "sp%20ace"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "Upper",
+        "under_score",
+        "-dash",
+        "dash-",
+        "dots..two",
+        "dot.-dash",
+        "dash-.dot",
+        ".dot",
+        "dot.",
+        "a!b",
+        "sp%20ace",
+    ],
+)
 def test_a_name_with_bad_characters_is_refused(raw, name):
     answer = raw("PUT", f"/{name}")
     assert (answer.status, answer.code) == (400, "InvalidBucketName")
@@ -71,9 +86,27 @@ def test_head_bucket_returns_the_region(s3, bucket):
     assert headers(s3.head_bucket(Bucket=bucket))["x-amz-bucket-region"] == "dc-a"
 
 
-@pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2", "list_object_versions", "delete_bucket", "get_bucket_location",
-    "get_bucket_acl", "get_bucket_policy", "get_bucket_versioning", "get_bucket_tagging", "get_bucket_cors", "get_bucket_lifecycle_configuration",
-    "get_object_lock_configuration", "list_multipart_uploads", "get_public_access_block", "get_bucket_ownership_controls", "get_bucket_encryption"])
+@pytest.mark.parametrize(
+    "operation",
+    [
+        "list_objects",
+        "list_objects_v2",
+        "list_object_versions",
+        "delete_bucket",
+        "get_bucket_location",
+        "get_bucket_acl",
+        "get_bucket_policy",
+        "get_bucket_versioning",
+        "get_bucket_tagging",
+        "get_bucket_cors",
+        "get_bucket_lifecycle_configuration",
+        "get_object_lock_configuration",
+        "list_multipart_uploads",
+        "get_public_access_block",
+        "get_bucket_ownership_controls",
+        "get_bucket_encryption",
+    ],
+)
 def test_operations_on_a_missing_bucket_fail(s3, operation):
     with refused(404, "NoSuchBucket"):
         getattr(s3, operation)(Bucket=fresh_name())
@@ -186,31 +219,44 @@ class TestListBuckets:
 class TestConfigurations:
     """Responses for configurations that were never set, which tools request to refresh their state."""
 
-    @pytest.mark.parametrize("operation, code", [
-        ("get_bucket_policy", "NoSuchBucketPolicy"),
-        ("get_bucket_tagging", "NoSuchTagSet"),
-        ("get_bucket_cors", "NoSuchCORSConfiguration"),
-        ("get_bucket_website", "NoSuchWebsiteConfiguration"),
-        ("get_bucket_lifecycle_configuration", "NoSuchLifecycleConfiguration"),
-        ("get_bucket_replication", "ReplicationConfigurationNotFoundError"),
-        ("get_object_lock_configuration", "ObjectLockConfigurationNotFoundError"),
-    ])
+    @pytest.mark.parametrize(
+        "operation, code",
+        [
+            ("get_bucket_policy", "NoSuchBucketPolicy"),
+            ("get_bucket_tagging", "NoSuchTagSet"),
+            ("get_bucket_cors", "NoSuchCORSConfiguration"),
+            ("get_bucket_website", "NoSuchWebsiteConfiguration"),
+            ("get_bucket_lifecycle_configuration", "NoSuchLifecycleConfiguration"),
+            ("get_bucket_replication", "ReplicationConfigurationNotFoundError"),
+            ("get_object_lock_configuration", "ObjectLockConfigurationNotFoundError"),
+        ],
+    )
     def test_missing_configurations_are_reported(self, s3, bucket, operation, code):
         with refused(404, code):
             getattr(s3, operation)(Bucket=bucket)
 
-    @pytest.mark.parametrize("operation, code", [
-        ("get_bucket_analytics_configuration", "NoSuchConfiguration"),
-        ("get_bucket_inventory_configuration", "NoSuchConfiguration"),
-        ("get_bucket_metrics_configuration", "NoSuchConfiguration"),
-        ("get_bucket_intelligent_tiering_configuration", "NoSuchConfiguration"),
-    ])
+    @pytest.mark.parametrize(
+        "operation, code",
+        [
+            ("get_bucket_analytics_configuration", "NoSuchConfiguration"),
+            ("get_bucket_inventory_configuration", "NoSuchConfiguration"),
+            ("get_bucket_metrics_configuration", "NoSuchConfiguration"),
+            ("get_bucket_intelligent_tiering_configuration", "NoSuchConfiguration"),
+        ],
+    )
     def test_missing_configurations_are_reported_by_id(self, s3, bucket, operation, code):
         with refused(404, code):
             getattr(s3, operation)(Bucket=bucket, Id="one")
 
-    @pytest.mark.parametrize("operation", ["list_bucket_analytics_configurations", "list_bucket_inventory_configurations",
-        "list_bucket_metrics_configurations", "list_bucket_intelligent_tiering_configurations"])
+    @pytest.mark.parametrize(
+        "operation",
+        [
+            "list_bucket_analytics_configurations",
+            "list_bucket_inventory_configurations",
+            "list_bucket_metrics_configurations",
+            "list_bucket_intelligent_tiering_configurations",
+        ],
+    )
     def test_lists_of_missing_configurations_are_empty(self, s3, bucket, operation):
         answer = getattr(s3, operation)(Bucket=bucket)
         assert status(answer) == 200 and not answer.get("IsTruncated")
@@ -220,37 +266,65 @@ class TestConfigurations:
         assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=bucket)
         assert "Status" not in s3.get_bucket_accelerate_configuration(Bucket=bucket)
         assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
-        assert not [name for name in s3.get_bucket_notification_configuration(Bucket=bucket) if name.endswith("Configurations")]
+        assert not [
+            name for name in s3.get_bucket_notification_configuration(Bucket=bucket) if name.endswith("Configurations")
+        ]
 
     def test_an_unknown_subresource_is_not_a_listing(self, s3, bucket):
         s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={})
-        assert status(s3.put_bucket_request_payment(Bucket=bucket, RequestPaymentConfiguration={"Payer": "BucketOwner"})) == 200
+        assert (
+            status(s3.put_bucket_request_payment(Bucket=bucket, RequestPaymentConfiguration={"Payer": "BucketOwner"}))
+            == 200
+        )
 
     def test_versioning_is_returned(self, s3, bucket):
         for wanted in ("Enabled", "Suspended", "Enabled"):
             s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": wanted})
             assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == wanted
 
-    @pytest.mark.parametrize("document", [b"", b"<VersioningConfiguration><Status>Maybe</Status></VersioningConfiguration>", b"<Versioning"])
+    @pytest.mark.parametrize(
+        "document", [b"", b"<VersioningConfiguration><Status>Maybe</Status></VersioningConfiguration>", b"<Versioning"]
+    )
     def test_bad_versioning_is_malformed(self, raw, bucket, document):
         answer = raw("PUT", f"/{bucket}?versioning", body=document)
         assert (answer.status, answer.code) in [(400, "MalformedXML"), (400, "MissingRequestBodyError")]
 
     def test_a_lifecycle_is_returned(self, s3, bucket):
-        rules = [{"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "logs/"}, "Expiration": {"Days": 30}},
-                 {"ID": "parts", "Status": "Disabled", "Filter": {"Prefix": ""}, "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 2}}]
+        rules = [
+            {"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "logs/"}, "Expiration": {"Days": 30}},
+            {
+                "ID": "parts",
+                "Status": "Disabled",
+                "Filter": {"Prefix": ""},
+                "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 2},
+            },
+        ]
         s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
         assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == rules
         assert status(s3.delete_bucket_lifecycle(Bucket=bucket)) == 204
         with refused(404, "NoSuchLifecycleConfiguration"):
             s3.get_bucket_lifecycle_configuration(Bucket=bucket)
 
-    @pytest.mark.parametrize("rule, code", [
-        ({"ID": "a" * 256, "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}}, "InvalidArgument"),
-        ({"ID": "a", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 0}}, "InvalidArgument"),
-        ({"ID": "a", "Status": "enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}}, "MalformedXML"),
-        ({"ID": "a", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Date": "2017-09-27T13:14:15Z"}}, "InvalidArgument"),
-    ])
+    @pytest.mark.parametrize(
+        "rule, code",
+        [
+            (
+                {"ID": "a" * 256, "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}},
+                "InvalidArgument",
+            ),
+            ({"ID": "a", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 0}}, "InvalidArgument"),
+            ({"ID": "a", "Status": "enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}}, "MalformedXML"),
+            (
+                {
+                    "ID": "a",
+                    "Status": "Enabled",
+                    "Filter": {"Prefix": ""},
+                    "Expiration": {"Date": "2017-09-27T13:14:15Z"},
+                },
+                "InvalidArgument",
+            ),
+        ],
+    )
     def test_an_invalid_lifecycle_rule_is_refused(self, s3, bucket, rule, code):
         with refused(400, code):
             s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
@@ -258,12 +332,19 @@ class TestConfigurations:
     def test_lifecycle_rules_with_the_same_id_are_refused(self, s3, bucket):
         rule = {"ID": "a", "Status": "Enabled", "Filter": {"Prefix": "x"}, "Expiration": {"Days": 1}}
         with refused(400, "InvalidArgument"):
-            s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule, {**rule, "Filter": {"Prefix": "y"}}]})
+            s3.put_bucket_lifecycle_configuration(
+                Bucket=bucket, LifecycleConfiguration={"Rules": [rule, {**rule, "Filter": {"Prefix": "y"}}]}
+            )
 
 
 def test_terraform_refresh_reads_every_configuration(s3, versioned):
     """Infrastructure tools send these requests for every bucket: none may return 501 or 500."""
-    asked = [name for name in dir(s3) if name.startswith(("get_bucket_", "get_object_lock", "get_public")) and not name.endswith(("metadata_configuration", "metadata_table_configuration", "abac"))]
+    asked = [
+        name
+        for name in dir(s3)
+        if name.startswith(("get_bucket_", "get_object_lock", "get_public"))
+        and not name.endswith(("metadata_configuration", "metadata_table_configuration", "abac"))
+    ]
     for name in asked:
         shape = s3.meta.service_model.operation_model(s3.meta.method_to_api_mapping[name]).input_shape
         more = {"Id": "one"} if "Id" in shape.required_members else {}
@@ -271,13 +352,21 @@ def test_terraform_refresh_reads_every_configuration(s3, versioned):
             answer = getattr(s3, name)(Bucket=versioned, **more)
         except s3.exceptions.ClientError as failure:
             answer = failure.response
-            assert answer["Error"]["Code"].startswith("NoSuch") or answer["Error"]["Code"].endswith("NotFoundError"), (name, answer)
+            assert answer["Error"]["Code"].startswith("NoSuch") or answer["Error"]["Code"].endswith("NotFoundError"), (
+                name,
+                answer,
+            )
         assert status(answer) in (200, 404), (name, answer)
     assert len(asked) > 15
 
 
 def test_an_upload_returns_its_abort_date(s3, bucket):
-    rule = {"ID": "parts", "Status": "Enabled", "Filter": {"Prefix": "a/"}, "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 3}}
+    rule = {
+        "ID": "parts",
+        "Status": "Enabled",
+        "Filter": {"Prefix": "a/"},
+        "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 3},
+    }
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
     answer = s3.create_multipart_upload(Bucket=bucket, Key="a/k")
     assert answer["AbortRuleId"] == "parts" and (answer["AbortDate"].hour, answer["AbortDate"].minute) == (0, 0)
@@ -285,14 +374,25 @@ def test_an_upload_returns_its_abort_date(s3, bucket):
 
 
 def test_names_reserved_by_s3_are_refused(raw):
-    for name in ("xn--name", "sthree-name", "amzn-s3-demo-name", "name-s3alias", "name--ol-s3", "name.mrap", "name--x-s3", "name--table-s3"):
+    for name in (
+        "xn--name",
+        "sthree-name",
+        "amzn-s3-demo-name",
+        "name-s3alias",
+        "name--ol-s3",
+        "name.mrap",
+        "name--x-s3",
+        "name--table-s3",
+    ):
         answer = raw("PUT", f"/{name}")
         assert (answer.status, answer.code) == (400, "InvalidBucketName"), name
 
 
 def test_logging_needs_an_existing_target_bucket(s3, bob, bucket):
     def to(target):
-        s3.put_bucket_logging(Bucket=bucket, BucketLoggingStatus={"LoggingEnabled": {"TargetBucket": target, "TargetPrefix": "l/"}})
+        s3.put_bucket_logging(
+            Bucket=bucket, BucketLoggingStatus={"LoggingEnabled": {"TargetBucket": target, "TargetPrefix": "l/"}}
+        )
 
     with refused(400, "InvalidTargetBucketForLogging"):
         to(fresh_name())

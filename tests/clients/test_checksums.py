@@ -14,15 +14,26 @@ def xxhash(make):
         hasher = make()
         hasher.update(data)
         return hasher.finalize()
+
     return digest
 
 
-DIGESTS = {"SHA1": lambda data: hashlib.sha1(data).digest(), "SHA256": lambda data: hashlib.sha256(data).digest(),
-           "SHA512": lambda data: hashlib.sha512(data).digest(), "MD5": lambda data: hashlib.md5(data).digest(),
-           "XXHASH64": xxhash(XXHash.new_xxhash64), "XXHASH3": xxhash(XXHash.new_xxhash3_64), "XXHASH128": xxhash(XXHash.new_xxhash3_128)}
+DIGESTS = {
+    "SHA1": lambda data: hashlib.sha1(data).digest(),
+    "SHA256": lambda data: hashlib.sha256(data).digest(),
+    "SHA512": lambda data: hashlib.sha512(data).digest(),
+    "MD5": lambda data: hashlib.md5(data).digest(),
+    "XXHASH64": xxhash(XXHash.new_xxhash64),
+    "XXHASH3": xxhash(XXHash.new_xxhash3_64),
+    "XXHASH128": xxhash(XXHash.new_xxhash3_128),
+}
 # The checksums of b"123456789". The CRC values are the check values of the CRC catalogue.
-CHECKS = {"CRC32": b"\xcb\xf4\x39\x26", "CRC32C": b"\xe3\x06\x92\x83", "CRC64NVME": b"\xae\x8b\x14\x86\x0a\x79\x98\x88",
-          **{name: digest(b"123456789") for name, digest in DIGESTS.items()}}
+CHECKS = {
+    "CRC32": b"\xcb\xf4\x39\x26",
+    "CRC32C": b"\xe3\x06\x92\x83",
+    "CRC64NVME": b"\xae\x8b\x14\x86\x0a\x79\x98\x88",
+    **{name: digest(b"123456789") for name, digest in DIGESTS.items()},
+}
 ALGORITHMS = list(CHECKS)
 
 
@@ -33,10 +44,15 @@ def base64_of(algorithm):
 @pytest.mark.parametrize("algorithm", [name for name in ALGORITHMS if name != "MD5"])  # botocore does not compute it
 def test_a_checksum_in_a_trailer_is_verified(s3, bucket, algorithm):
     import io
+
     answer = s3.put_object(Bucket=bucket, Key="k", Body=io.BytesIO(b"123456789"), ChecksumAlgorithm=algorithm)
     assert answer[f"Checksum{algorithm}"] == base64_of(algorithm) and answer["ChecksumType"] == "FULL_OBJECT"
     got = s3.get_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
-    assert (body(got), got[f"Checksum{algorithm}"], got["ChecksumType"]) == (b"123456789", base64_of(algorithm), "FULL_OBJECT")
+    assert (body(got), got[f"Checksum{algorithm}"], got["ChecksumType"]) == (
+        b"123456789",
+        base64_of(algorithm),
+        "FULL_OBJECT",
+    )
     head = s3.head_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
     assert head[f"Checksum{algorithm}"] == base64_of(algorithm)
     attributes = s3.get_object_attributes(Bucket=bucket, Key="k", ObjectAttributes=["Checksum"])["Checksum"]
@@ -71,8 +87,12 @@ def trailer(data, name, value):
 
 
 def streamed(raw, bucket, document, length=9, trailers="x-amz-checksum-crc32", **more):
-    named = {"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "x-amz-decoded-content-length": str(length),
-             "x-amz-trailer": trailers, "Content-Encoding": "aws-chunked"}
+    named = {
+        "x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+        "x-amz-decoded-content-length": str(length),
+        "x-amz-trailer": trailers,
+        "Content-Encoding": "aws-chunked",
+    }
     return raw("PUT", f"/{bucket}/k", named, document, **more)
 
 
@@ -82,11 +102,21 @@ def test_a_raw_trailer_is_verified(raw, s3, bucket):
     assert not s3.head_object(Bucket=bucket, Key="k").get("ContentEncoding")
 
 
-@pytest.mark.parametrize("encoding, kept", [("gzip,aws-chunked", "gzip"), ("aws-chunked, gzip", "gzip"), ("gzip", "gzip"), ("aws-chunked", None)])
+@pytest.mark.parametrize(
+    "encoding, kept",
+    [("gzip,aws-chunked", "gzip"), ("aws-chunked, gzip", "gzip"), ("gzip", "gzip"), ("aws-chunked", None)],
+)
 def test_other_content_encodings_of_a_stream_are_kept(raw, s3, bucket, encoding, kept):
-    named = {"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "x-amz-decoded-content-length": "9",
-             "x-amz-trailer": "x-amz-checksum-crc32", "Content-Encoding": encoding}
-    assert raw("PUT", f"/{bucket}/k", named, trailer(b"123456789", "x-amz-checksum-crc32", base64_of("CRC32"))).status == 200
+    named = {
+        "x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
+        "x-amz-decoded-content-length": "9",
+        "x-amz-trailer": "x-amz-checksum-crc32",
+        "Content-Encoding": encoding,
+    }
+    assert (
+        raw("PUT", f"/{bucket}/k", named, trailer(b"123456789", "x-amz-checksum-crc32", base64_of("CRC32"))).status
+        == 200
+    )
     assert (s3.head_object(Bucket=bucket, Key="k").get("ContentEncoding") or None) == kept
 
 
@@ -97,13 +127,16 @@ def test_a_wrong_trailer_is_refused(raw, s3, bucket):
         s3.head_object(Bucket=bucket, Key="k")
 
 
-@pytest.mark.parametrize("document, length", [
-    (trailer(b"123456789", "x-amz-checksum-crc32", "nonsense"), 9),
-    (trailer(b"12345", "x-amz-checksum-crc32", "AAAAAA=="), 9),
-    (b"nonsense", 9),
-    (b"9\r\n12345", 9),
-    (trailer(b"123456789", "x-amz-checksum-sha1", base64_of("SHA1")), 9),
-])
+@pytest.mark.parametrize(
+    "document, length",
+    [
+        (trailer(b"123456789", "x-amz-checksum-crc32", "nonsense"), 9),
+        (trailer(b"12345", "x-amz-checksum-crc32", "AAAAAA=="), 9),
+        (b"nonsense", 9),
+        (b"9\r\n12345", 9),
+        (trailer(b"123456789", "x-amz-checksum-sha1", base64_of("SHA1")), 9),
+    ],
+)
 def test_a_malformed_stream_is_refused(raw, s3, bucket, document, length):
     assert streamed(raw, bucket, document, length).status == 400
     with refused(404):
@@ -191,7 +224,10 @@ def test_a_part_must_have_the_checksum_that_its_upload_requests(clients, bucket)
             plain.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"123456789", **given)
 
 
-@pytest.mark.parametrize("said, more", [("CRC32", {}), ("CRC32", {"x-amz-checksum-sha1": "SHA1"}), ("MD4", {"x-amz-checksum-sha1": "SHA1"}), ("MD4", {})])
+@pytest.mark.parametrize(
+    "said, more",
+    [("CRC32", {}), ("CRC32", {"x-amz-checksum-sha1": "SHA1"}), ("MD4", {"x-amz-checksum-sha1": "SHA1"}), ("MD4", {})],
+)
 def test_a_missing_trailer_is_refused(raw, bucket, said, more):
     more = {name: base64_of(algorithm) for name, algorithm in more.items()}
     answer = raw("PUT", f"/{bucket}/k", {"x-amz-sdk-checksum-algorithm": said, **more}, b"123456789")
@@ -236,10 +272,17 @@ class TestPayloadHash:
         answer = raw("PUT", f"/{bucket}{path}", {"x-amz-content-sha256": hashlib.sha256(b"other").hexdigest()})
         assert (answer.status, answer.code) == (400, "XAmzContentSHA256Mismatch")
 
-    @pytest.mark.parametrize("kind", ["STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "STREAMING-X"])
+    @pytest.mark.parametrize(
+        "kind", ["STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "STREAMING-X"]
+    )
     @pytest.mark.parametrize("path", ["", "?acl", "?tagging", "/k?tagging"])
     def test_documents_in_signed_chunks_are_refused(self, raw, bucket, path, kind):
-        answer = raw("PUT", f"/{bucket}{path}", {"x-amz-content-sha256": kind, "x-amz-decoded-content-length": "3"}, b"3\r\nabc\r\n0\r\n\r\n")
+        answer = raw(
+            "PUT",
+            f"/{bucket}{path}",
+            {"x-amz-content-sha256": kind, "x-amz-decoded-content-length": "3"},
+            b"3\r\nabc\r\n0\r\n\r\n",
+        )
         assert answer.status in (400, 403) and answer.code in ("InvalidArgument", "InvalidRequest"), answer.body
 
     def test_a_malformed_hash_is_refused(self, raw, bucket):

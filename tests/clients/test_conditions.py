@@ -22,15 +22,24 @@ def given(etag, **conditions):
 
 
 READS = [
-    (dict(IfMatch="same"), 200), (dict(IfMatch=OTHER), 412), (dict(IfMatch="*"), 200),
-    (dict(IfNoneMatch="same"), 304), (dict(IfNoneMatch=OTHER), 200), (dict(IfNoneMatch="*"), 304),
-    (dict(IfModifiedSince=PAST), 200), (dict(IfUnmodifiedSince=PAST), 412), (dict(IfUnmodifiedSince=LATER), 200),
+    (dict(IfMatch="same"), 200),
+    (dict(IfMatch=OTHER), 412),
+    (dict(IfMatch="*"), 200),
+    (dict(IfNoneMatch="same"), 304),
+    (dict(IfNoneMatch=OTHER), 200),
+    (dict(IfNoneMatch="*"), 304),
+    (dict(IfModifiedSince=PAST), 200),
+    (dict(IfUnmodifiedSince=PAST), 412),
+    (dict(IfUnmodifiedSince=LATER), 200),
     (dict(IfModifiedSince=LATER), 200),  # a date in the future is ignored
     # A condition on the ETag takes precedence over one on the date.
-    (dict(IfMatch="same", IfUnmodifiedSince=PAST), 200), (dict(IfMatch=OTHER, IfUnmodifiedSince=LATER), 412),
-    (dict(IfNoneMatch="same", IfModifiedSince=PAST), 304), (dict(IfNoneMatch=OTHER, IfModifiedSince=PAST), 200),
+    (dict(IfMatch="same", IfUnmodifiedSince=PAST), 200),
+    (dict(IfMatch=OTHER, IfUnmodifiedSince=LATER), 412),
+    (dict(IfNoneMatch="same", IfModifiedSince=PAST), 304),
+    (dict(IfNoneMatch=OTHER, IfModifiedSince=PAST), 200),
     # 412 takes precedence over 304.
-    (dict(IfMatch=OTHER, IfNoneMatch="same"), 412), (dict(IfMatch="same", IfNoneMatch="same"), 304),
+    (dict(IfMatch=OTHER, IfNoneMatch="same"), 412),
+    (dict(IfMatch="same", IfNoneMatch="same"), 304),
 ]
 
 
@@ -152,8 +161,13 @@ class TestDelete:
     def test_a_conditional_delete_of_a_missing_object_fails(self, s3, bucket, condition):
         with refused(404, "NoSuchKey"):
             s3.delete_object(Bucket=bucket, Key="none", IfMatch=condition)
-        answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "none", "ETag": condition}, {"Key": "other"}]})
-        assert ([error["Code"] for error in answer["Errors"]], [gone["Key"] for gone in answer["Deleted"]]) == (["NoSuchKey"], ["other"])
+        answer = s3.delete_objects(
+            Bucket=bucket, Delete={"Objects": [{"Key": "none", "ETag": condition}, {"Key": "other"}]}
+        )
+        assert ([error["Code"] for error in answer["Errors"]], [gone["Key"] for gone in answer["Deleted"]]) == (
+            ["NoSuchKey"],
+            ["other"],
+        )
 
     def test_a_conditional_delete_of_a_delete_marker_fails(self, s3, versioned):
         etag = s3.put_object(Bucket=versioned, Key="k", Body=b"1")["ETag"]
@@ -165,10 +179,20 @@ class TestDelete:
 
     def test_delete_by_size_and_time(self, raw, s3, bucket, etag):
         when = headers(s3.head_object(Bucket=bucket, Key="k"))["last-modified"]
-        for wrong in ({"x-amz-if-match-size": "6"}, {"x-amz-if-match-last-modified-time": "Sat, 01 Jan 2000 00:00:00 GMT"},
-                      {"If-Match": etag, "x-amz-if-match-size": "6"}):
+        for wrong in (
+            {"x-amz-if-match-size": "6"},
+            {"x-amz-if-match-last-modified-time": "Sat, 01 Jan 2000 00:00:00 GMT"},
+            {"If-Match": etag, "x-amz-if-match-size": "6"},
+        ):
             assert raw("DELETE", f"/{bucket}/k", wrong).code == "PreconditionFailed"
-        assert raw("DELETE", f"/{bucket}/k", {"If-Match": etag, "x-amz-if-match-size": "5", "x-amz-if-match-last-modified-time": when}).status == 204
+        assert (
+            raw(
+                "DELETE",
+                f"/{bucket}/k",
+                {"If-Match": etag, "x-amz-if-match-size": "5", "x-amz-if-match-last-modified-time": when},
+            ).status
+            == 204
+        )
         assert raw("DELETE", f"/{bucket}/k", {"x-amz-if-match-size": "6"}).status == 204  # the object no longer exists
 
     def test_a_star_matches_any_object(self, s3, bucket, etag):
@@ -183,7 +207,9 @@ class TestComplete:
         meanwhile()
         part = s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"part")
         parts = {"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]}
-        return s3.complete_multipart_upload(Bucket=bucket, Key="k", UploadId=upload, MultipartUpload=parts, **conditions)
+        return s3.complete_multipart_upload(
+            Bucket=bucket, Key="k", UploadId=upload, MultipartUpload=parts, **conditions
+        )
 
     def test_if_none_match_refuses_to_overwrite(self, s3, bucket):
         self.complete(s3, bucket, IfNoneMatch="*")
@@ -199,7 +225,6 @@ class TestComplete:
         with refused(404, "NoSuchKey"):
             self.complete(s3, bucket, IfMatch=OTHER)
 
-
     def test_a_key_changed_during_the_upload_conflicts(self, s3, bucket, etag):
         # The condition is true again, but the object has changed since the upload began.
         with refused(409, "ConditionalRequestConflict"):
@@ -212,10 +237,17 @@ class TestComplete:
 
 
 class TestCopy:
-    CASES = [(dict(CopySourceIfMatch="same"), True), (dict(CopySourceIfMatch=OTHER), False), (dict(CopySourceIfNoneMatch="same"), False),
-             (dict(CopySourceIfNoneMatch=OTHER), True), (dict(CopySourceIfModifiedSince=PAST), True), (dict(CopySourceIfUnmodifiedSince=PAST), False),
-             (dict(CopySourceIfModifiedSince=LATER), True),
-             (dict(CopySourceIfMatch="same", CopySourceIfUnmodifiedSince=PAST), True), (dict(CopySourceIfNoneMatch="same", CopySourceIfModifiedSince=PAST), False)]
+    CASES = [
+        (dict(CopySourceIfMatch="same"), True),
+        (dict(CopySourceIfMatch=OTHER), False),
+        (dict(CopySourceIfNoneMatch="same"), False),
+        (dict(CopySourceIfNoneMatch=OTHER), True),
+        (dict(CopySourceIfModifiedSince=PAST), True),
+        (dict(CopySourceIfUnmodifiedSince=PAST), False),
+        (dict(CopySourceIfModifiedSince=LATER), True),
+        (dict(CopySourceIfMatch="same", CopySourceIfUnmodifiedSince=PAST), True),
+        (dict(CopySourceIfNoneMatch="same", CopySourceIfModifiedSince=PAST), False),
+    ]
 
     @pytest.mark.parametrize("conditions, taken", CASES)
     def test_conditions_on_the_source(self, s3, bucket, etag, conditions, taken):

@@ -110,8 +110,14 @@ def console(browser, cluster):
 
 def client(datacenter, keys):
     """An S3 client for a datacenter of a ready file."""
-    return boto3.client("s3", endpoint_url=datacenter["s3"], region_name=datacenter["name"], aws_access_key_id=keys[0],
-                        aws_secret_access_key=keys[1], config=Config(s3={"addressing_style": "path"}))
+    return boto3.client(
+        "s3",
+        endpoint_url=datacenter["s3"],
+        region_name=datacenter["name"],
+        aws_access_key_id=keys[0],
+        aws_secret_access_key=keys[1],
+        config=Config(s3={"addressing_style": "path"}),
+    )
 
 
 def test_every_datacenter_shows_what_the_others_have(console, cluster):
@@ -194,7 +200,8 @@ def test_files_are_dropped_and_a_legal_hold_is_shown(console, s3):
     one = console(keys=KEYS["ann"])
     one.page.get_by_role("link", name=bucket).click()
     files = one.page.evaluate_handle(
-        "() => { const files = new DataTransfer(); files.items.add(new File(['dropped'], 'a.txt')); return files }")
+        "() => { const files = new DataTransfer(); files.items.add(new File(['dropped'], 'a.txt')); return files }"
+    )
     one.page.locator(".drop").dispatch_event("drop", {"dataTransfer": files})
     expect(one.page.get_by_text("Uploads are complete")).to_be_visible()
     assert s3.get_object(Bucket=bucket, Key="a.txt")["Body"].read() == b"dropped"
@@ -284,7 +291,9 @@ def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
     client(cluster.datacenters["dc-a"], (access_key, secret_key)).create_bucket(Bucket=own)
     one.dialog().get_by_label("Bucket, or bucket/object").fill(f"{own}/a.jpg")
     one.press("Check", one.dialog())
-    expect(one.dialog().get_by_role("status").locator("tr", has_text="reads")).to_contain_text(re.compile("allow", re.I))
+    expect(one.dialog().get_by_role("status").locator("tr", has_text="reads")).to_contain_text(
+        re.compile("allow", re.I)
+    )
     one.page.keyboard.press("Escape")
     one.press("New group")
     one.dialog().get_by_label("Name").fill(f"{name}-group")
@@ -296,13 +305,16 @@ def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
 def test_stored_pages_cannot_use_the_keys_of_the_console(console, cluster, clients):
     s3, bucket = clients("admin"), fresh_name()
     s3.create_bucket(Bucket=bucket)
-    script = "<body><script>try { document.title = sessionStorage.length } catch { document.title = 'refused' }</script>"
+    script = (
+        "<body><script>try { document.title = sessionStorage.length } catch { document.title = 'refused' }</script>"
+    )
     s3.put_object(Bucket=bucket, Key="page", Body=script.encode(), ContentType="text/html")
     one = console()
     one.heading(re.compile("Every datacenter"))
     address = one.page.evaluate(
         """async ([bucket, ...keys]) => new (await import('/ui/api.js')).Api(...keys).link(bucket, 'page', 60)""",
-        [bucket, *cluster.admin])
+        [bucket, *cluster.admin],
+    )
     one.page.goto(address)
     assert one.page.title() == "refused"
 
@@ -317,7 +329,9 @@ def test_requests_are_signed_where_browsers_have_no_webcrypto(console, cluster):
             const { sha256InScript } = await import('/ui/sign.js');
             const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join('');
             return texts.map((text) => hex(sha256InScript(new TextEncoder().encode(text))));
-        }""", texts)
+        }""",
+        texts,
+    )
     assert hashes == [hashlib.sha256(text.encode()).hexdigest() for text in texts]
     expect(one.page.get_by_text("This page came without TLS")).to_be_visible()
     one.sign_in(*cluster.admin)

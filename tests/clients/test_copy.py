@@ -6,15 +6,33 @@ from conftest import MIB, body, fresh_name, headers, refused, status
 
 @pytest.fixture
 def source(s3, bucket):
-    s3.put_object(Bucket=bucket, Key="k", Body=b"bytes", Metadata={"a": "1"}, ContentType="text/x", CacheControl="no-cache", Tagging="t=1", StorageClass="STANDARD_IA")
+    s3.put_object(
+        Bucket=bucket,
+        Key="k",
+        Body=b"bytes",
+        Metadata={"a": "1"},
+        ContentType="text/x",
+        CacheControl="no-cache",
+        Tagging="t=1",
+        StorageClass="STANDARD_IA",
+    )
     return {"Bucket": bucket, "Key": "k"}
 
 
 def test_copy_within_a_bucket(s3, bucket, source):
     answer = s3.copy_object(Bucket=bucket, Key="copy", CopySource=source)
-    assert answer["CopyObjectResult"]["ETag"] == s3.head_object(**source)["ETag"] and "LastModified" in answer["CopyObjectResult"]
+    assert (
+        answer["CopyObjectResult"]["ETag"] == s3.head_object(**source)["ETag"]
+        and "LastModified" in answer["CopyObjectResult"]
+    )
     got = s3.get_object(Bucket=bucket, Key="copy")
-    assert (body(got), got["Metadata"], got["ContentType"], got["CacheControl"], got["TagCount"]) == (b"bytes", {"a": "1"}, "text/x", "no-cache", 1)
+    assert (body(got), got["Metadata"], got["ContentType"], got["CacheControl"], got["TagCount"]) == (
+        b"bytes",
+        {"a": "1"},
+        "text/x",
+        "no-cache",
+        1,
+    )
     assert "StorageClass" not in got  # the storage class is that of the request, not of the source
 
 
@@ -36,13 +54,22 @@ def test_an_empty_and_a_large_object(s3, bucket):
 def test_the_copy_of_a_multipart_object_has_no_parts(s3, bucket):
     upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
     etag = s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"part")["ETag"]
-    s3.complete_multipart_upload(Bucket=bucket, Key="k", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+    s3.complete_multipart_upload(
+        Bucket=bucket, Key="k", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]}
+    )
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")
     assert s3.head_object(Bucket=bucket, Key="copy")["ETag"] == etag
 
 
 def test_a_copy_replaces_metadata(s3, bucket, source):
-    s3.copy_object(Bucket=bucket, Key="copy", CopySource=source, MetadataDirective="REPLACE", Metadata={"b": "2"}, ContentType="text/y")
+    s3.copy_object(
+        Bucket=bucket,
+        Key="copy",
+        CopySource=source,
+        MetadataDirective="REPLACE",
+        Metadata={"b": "2"},
+        ContentType="text/y",
+    )
     got = s3.head_object(Bucket=bucket, Key="copy")
     assert (got["Metadata"], got["ContentType"]) == ({"b": "2"}, "text/y") and "CacheControl" not in got
 
@@ -85,7 +112,9 @@ def test_a_copy_onto_itself_must_change_something(s3, bucket, source):
 def test_versions_are_copied(s3, versioned):
     first = s3.put_object(Bucket=versioned, Key="k", Body=b"1")["VersionId"]
     second = s3.put_object(Bucket=versioned, Key="k", Body=b"2")["VersionId"]
-    answer = s3.copy_object(Bucket=versioned, Key="copy", CopySource={"Bucket": versioned, "Key": "k", "VersionId": first})
+    answer = s3.copy_object(
+        Bucket=versioned, Key="copy", CopySource={"Bucket": versioned, "Key": "k", "VersionId": first}
+    )
     assert answer["CopySourceVersionId"] == first and answer["VersionId"]
     assert body(s3.get_object(Bucket=versioned, Key="copy")) == b"1"
     assert s3.copy_object(Bucket=versioned, Key="copy", CopySource=f"{versioned}/k")["CopySourceVersionId"] == second
@@ -154,5 +183,7 @@ def test_a_copy_has_the_requested_checksum(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ChecksumAlgorithm="SHA256")
     kept = s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")["CopyObjectResult"]
     assert kept["ChecksumSHA256"] == s3.head_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")["ChecksumSHA256"]
-    other = s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k", ChecksumAlgorithm="CRC32C")["CopyObjectResult"]
+    other = s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k", ChecksumAlgorithm="CRC32C")[
+        "CopyObjectResult"
+    ]
     assert "ChecksumCRC32C" in other

@@ -3,10 +3,19 @@
 import pytest
 from conftest import refused, status
 
-RULES = {"CORSRules": [
-    {"AllowedMethods": ["GET", "PUT"], "AllowedOrigins": ["https://*.example.com"], "AllowedHeaders": ["x-amz-*", "content-type"], "ExposeHeaders": ["ETag"], "MaxAgeSeconds": 300, "ID": "one"},
-    {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]},
-]}
+RULES = {
+    "CORSRules": [
+        {
+            "AllowedMethods": ["GET", "PUT"],
+            "AllowedOrigins": ["https://*.example.com"],
+            "AllowedHeaders": ["x-amz-*", "content-type"],
+            "ExposeHeaders": ["ETag"],
+            "MaxAgeSeconds": 300,
+            "ID": "one",
+        },
+        {"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]},
+    ]
+}
 
 
 @pytest.fixture
@@ -36,13 +45,22 @@ def test_an_allowed_preflight(raw, cors):
     assert answer.headers["access-control-allow-origin"] == "https://a.example.com"
     assert answer.headers["access-control-allow-methods"] == "GET, PUT"
     assert answer.headers["access-control-allow-headers"].lower() == "content-type, x-amz-meta-a"
-    assert answer.headers["access-control-max-age"] == "300" and answer.headers["access-control-expose-headers"] == "ETag"
+    assert (
+        answer.headers["access-control-max-age"] == "300" and answer.headers["access-control-expose-headers"] == "ETag"
+    )
     assert answer.headers["access-control-allow-credentials"] == "true"
     assert "origin" in answer.headers["vary"].lower()
 
 
-@pytest.mark.parametrize("origin, method, headers", [
-    ("https://example.org", "PUT", None), ("https://a.example.com", "DELETE", None), ("https://a.example.com", "PUT", "x-other"), ("http://a.example.com", "PUT", None)])
+@pytest.mark.parametrize(
+    "origin, method, headers",
+    [
+        ("https://example.org", "PUT", None),
+        ("https://a.example.com", "DELETE", None),
+        ("https://a.example.com", "PUT", "x-other"),
+        ("http://a.example.com", "PUT", None),
+    ],
+)
 def test_a_preflight_without_a_matching_rule_is_refused(raw, cors, origin, method, headers):
     answer = preflight(raw, cors, origin, method, headers)
     assert (answer.status, answer.code) == (403, "AccessForbidden")
@@ -66,7 +84,10 @@ def test_a_cross_origin_request_gets_its_headers(raw, cors):
     assert answer.status == 200 and answer.headers["access-control-allow-origin"] == "https://a.example.com"
     assert answer.headers["access-control-expose-headers"] == "ETag"
     answer = raw("GET", f"/{cors}/k", {"Origin": "http://anywhere"}, user=None)
-    assert answer.headers["access-control-allow-origin"] == "*" and "access-control-allow-credentials" not in answer.headers
+    assert (
+        answer.headers["access-control-allow-origin"] == "*"
+        and "access-control-allow-credentials" not in answer.headers
+    )
 
 
 def test_an_error_has_the_cross_origin_headers_too(raw, cors):
@@ -78,12 +99,22 @@ def test_a_request_without_an_origin_gets_no_headers(raw, cors):
     assert "access-control-allow-origin" not in raw("GET", f"/{cors}/k", user=None).headers
 
 
-@pytest.mark.parametrize("rule", [{"AllowedMethods": ["PATCH"], "AllowedOrigins": ["*"]}, {"AllowedMethods": ["GET"], "AllowedOrigins": ["http://*.*.com"]},
-                                  {"AllowedMethods": [], "AllowedOrigins": ["*"]}, {"AllowedMethods": ["GET"], "AllowedOrigins": []}])
+@pytest.mark.parametrize(
+    "rule",
+    [
+        {"AllowedMethods": ["PATCH"], "AllowedOrigins": ["*"]},
+        {"AllowedMethods": ["GET"], "AllowedOrigins": ["http://*.*.com"]},
+        {"AllowedMethods": [], "AllowedOrigins": ["*"]},
+        {"AllowedMethods": ["GET"], "AllowedOrigins": []},
+    ],
+)
 def test_invalid_rules_are_refused(s3, bucket, rule):
     with pytest.raises(s3.exceptions.ClientError) as caught:
         s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
-    assert status(caught.value.response) == 400 and caught.value.response["Error"]["Code"] in ("InvalidRequest", "MalformedXML")
+    assert status(caught.value.response) == 400 and caught.value.response["Error"]["Code"] in (
+        "InvalidRequest",
+        "MalformedXML",
+    )
 
 
 def test_at_most_a_hundred_rules(s3, bucket):

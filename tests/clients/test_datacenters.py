@@ -27,12 +27,28 @@ def farther(clients):
 
 def test_bytes_headers_and_tags(cluster, s3, far, farther, bucket):
     data = bytes(range(256)) * (5 * MIB // 256)
-    s3.put_object(Bucket=bucket, Key="a b/ü", Body=data, Metadata={"a": "1"}, ContentType="text/x", Tagging="t=1", StorageClass="STANDARD_IA", ChecksumAlgorithm="SHA256")
+    s3.put_object(
+        Bucket=bucket,
+        Key="a b/ü",
+        Body=data,
+        Metadata={"a": "1"},
+        ContentType="text/x",
+        Tagging="t=1",
+        StorageClass="STANDARD_IA",
+        ChecksumAlgorithm="SHA256",
+    )
     cluster.settle()
     for client in (far, farther):
         got = client.get_object(Bucket=bucket, Key="a b/ü", ChecksumMode="ENABLED")
-        assert body(got) == data and (got["Metadata"], got["ContentType"], got["TagCount"], got["StorageClass"]) == ({"a": "1"}, "text/x", 1, "STANDARD_IA")
-        assert "ChecksumSHA256" in got and client.get_object_tagging(Bucket=bucket, Key="a b/ü")["TagSet"] == [{"Key": "t", "Value": "1"}]
+        assert body(got) == data and (got["Metadata"], got["ContentType"], got["TagCount"], got["StorageClass"]) == (
+            {"a": "1"},
+            "text/x",
+            1,
+            "STANDARD_IA",
+        )
+        assert "ChecksumSHA256" in got and client.get_object_tagging(Bucket=bucket, Key="a b/ü")["TagSet"] == [
+            {"Key": "t", "Value": "1"}
+        ]
         assert [entry["Key"] for entry in client.list_objects_v2(Bucket=bucket)["Contents"]] == ["a b/ü"]
 
 
@@ -56,7 +72,10 @@ def test_versions(cluster, s3, far, versioned):
     cluster.settle()
     for client in (s3, far):
         answer = client.list_object_versions(Bucket=versioned)
-        assert [(entry["VersionId"], entry["IsLatest"]) for entry in answer["Versions"]] == [(second, False), (first, False)]
+        assert [(entry["VersionId"], entry["IsLatest"]) for entry in answer["Versions"]] == [
+            (second, False),
+            (first, False),
+        ]
         assert [(entry["VersionId"], entry["IsLatest"]) for entry in answer["DeleteMarkers"]] == [(marker, True)]
         assert body(client.get_object(Bucket=versioned, Key="k", VersionId=first)) == b"1"
     s3.delete_object(Bucket=versioned, Key="k", VersionId=marker)
@@ -67,17 +86,24 @@ def test_versions(cluster, s3, far, versioned):
 def test_tags_of_a_version(cluster, s3, far, versioned):
     version = s3.put_object(Bucket=versioned, Key="k", Body=b"1")["VersionId"]
     cluster.settle()
-    far.put_object_tagging(Bucket=versioned, Key="k", VersionId=version, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    far.put_object_tagging(
+        Bucket=versioned, Key="k", VersionId=version, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}
+    )
     cluster.settle()
     assert s3.get_object_tagging(Bucket=versioned, Key="k", VersionId=version)["TagSet"] == [{"Key": "a", "Value": "b"}]
 
 
 def test_locks(cluster, s3, far, locked):
     until = (datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(hours=1)).replace(microsecond=0)
-    version = s3.put_object(Bucket=locked, Key="k", Body=b"x", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=until)["VersionId"]
+    version = s3.put_object(
+        Bucket=locked, Key="k", Body=b"x", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=until
+    )["VersionId"]
     held = s3.put_object(Bucket=locked, Key="held", Body=b"x", ObjectLockLegalHoldStatus="ON")["VersionId"]
     cluster.settle()
-    assert far.get_object_retention(Bucket=locked, Key="k")["Retention"] == {"Mode": "COMPLIANCE", "RetainUntilDate": until}
+    assert far.get_object_retention(Bucket=locked, Key="k")["Retention"] == {
+        "Mode": "COMPLIANCE",
+        "RetainUntilDate": until,
+    }
     for key, named in (("k", version), ("held", held)):
         with refused(403, "AccessDenied"):
             far.delete_object(Bucket=locked, Key=key, VersionId=named, BypassGovernanceRetention=True)
@@ -97,7 +123,17 @@ def test_a_default_retention(cluster, s3, far, locked):
 def test_policies_lists_and_blocks(cluster, clients, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.put_object(Bucket=bucket, Key="listed", Body=b"x", ACL="public-read")
-    document = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": {"AWS": "bob"}, "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*"}]}
+    document = {
+        "Version": "2012-10-17",
+        "Statement": [
+            {
+                "Effect": "Allow",
+                "Principal": {"AWS": "bob"},
+                "Action": "s3:GetObject",
+                "Resource": f"arn:aws:s3:::{bucket}/*",
+            }
+        ],
+    }
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(document))
     cluster.settle()
     bob, nobody = clients("bob", "dc-b"), clients(None, "dc-c")
@@ -105,7 +141,12 @@ def test_policies_lists_and_blocks(cluster, clients, s3, bucket):
     with refused(403, "AccessDenied"):
         bob.put_object(Bucket=bucket, Key="k")
     assert body(nobody.get_object(Bucket=bucket, Key="listed")) == b"x"
-    block = {"BlockPublicAcls": False, "IgnorePublicAcls": True, "BlockPublicPolicy": False, "RestrictPublicBuckets": False}
+    block = {
+        "BlockPublicAcls": False,
+        "IgnorePublicAcls": True,
+        "BlockPublicPolicy": False,
+        "RestrictPublicBuckets": False,
+    }
     clients("ann", "dc-b").put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=block)
     cluster.settle()
     with refused(403, "AccessDenied"):
@@ -114,16 +155,22 @@ def test_policies_lists_and_blocks(cluster, clients, s3, bucket):
 
 def test_configurations(cluster, s3, far, bucket):
     s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
-    s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]})
+    s3.put_bucket_cors(
+        Bucket=bucket, CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]}
+    )
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
-    s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]})
+    s3.put_bucket_ownership_controls(
+        Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]}
+    )
     rule = {"ID": "one", "Status": "Enabled", "Filter": {"Prefix": "x"}, "Expiration": {"Days": 100}}
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
     cluster.settle()
     assert far.get_bucket_tagging(Bucket=bucket)["TagSet"] == [{"Key": "a", "Value": "b"}]
     assert far.get_bucket_cors(Bucket=bucket)["CORSRules"][0]["AllowedMethods"] == ["GET"]
     assert far.get_bucket_versioning(Bucket=bucket)["Status"] == "Enabled"
-    assert far.get_bucket_ownership_controls(Bucket=bucket)["OwnershipControls"]["Rules"] == [{"ObjectOwnership": "BucketOwnerPreferred"}]
+    assert far.get_bucket_ownership_controls(Bucket=bucket)["OwnershipControls"]["Rules"] == [
+        {"ObjectOwnership": "BucketOwnerPreferred"}
+    ]
     assert far.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [rule]
 
 
@@ -133,7 +180,9 @@ def test_an_upload_in_parts(cluster, s3, far, bucket):
     for number, data in ((1, b"a" * 5 * MIB), (2, b"tail")):
         etag = s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=number, Body=data)["ETag"]
         parts.append({"PartNumber": number, "ETag": etag})
-    etag = s3.complete_multipart_upload(Bucket=bucket, Key="k", UploadId=upload, MultipartUpload={"Parts": parts})["ETag"]
+    etag = s3.complete_multipart_upload(Bucket=bucket, Key="k", UploadId=upload, MultipartUpload={"Parts": parts})[
+        "ETag"
+    ]
     cluster.settle()
     got = far.get_object(Bucket=bucket, Key="k")
     assert got["ETag"] == etag and body(got) == b"a" * 5 * MIB + b"tail"
@@ -241,7 +290,9 @@ def test_files(cluster, s3, far, bucket):
         botocore.auth.S3SigV4Auth(admin, "meridian", datacenter).add_auth(request)
         connection = http.client.HTTPConnection(endpoint.netloc, timeout=60)
         with contextlib.closing(connection):
-            connection.request(method, url.removeprefix(f"{endpoint.scheme}://{endpoint.netloc}"), data, dict(request.headers))
+            connection.request(
+                method, url.removeprefix(f"{endpoint.scheme}://{endpoint.netloc}"), data, dict(request.headers)
+            )
             answer = connection.getresponse()
             text = answer.read()
             assert answer.status == wanted, (method, path, answer.status, text)

@@ -23,7 +23,9 @@ import pytest
 from conftest import free_ports
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), ROOT / "chaos/README.md", *ROOT.glob("compose/**/*.md")])
+PAGES = sorted(
+    [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), ROOT / "chaos/README.md", *ROOT.glob("compose/**/*.md")]
+)
 TIMEOUT_S = 240
 BLOCK = re.compile(r"^```(sh|python)\b *(.*?)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PORT = re.compile(r"\b9([0-2][0-9]{2})\b")
@@ -66,15 +68,28 @@ def follow(pages, tmp_path):
     home.mkdir()
     tools.mkdir()
     wrapper = tools / "meridian"
-    wrapper.write_text(f'#!/bin/sh\ncase "$1" in dev | init) set -- "$@" --port-base {port_base} ;; esac\nexec "{program}" "$@"\n')
+    wrapper.write_text(
+        f'#!/bin/sh\ncase "$1" in dev | init) set -- "$@" --port-base {port_base} ;; esac\nexec "{program}" "$@"\n'
+    )
     wrapper.chmod(0o755)
     path = os.pathsep.join([str(tools), str(Path(sys.executable).parent), os.environ["PATH"]])
-    clean = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "MERIDIAN_", "RESTIC_", "XDG_"))}
+    clean = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("AWS_", "MERIDIAN_", "RESTIC_", "XDG_"))
+    }
     env = {**clean, "HOME": str(home), "PATH": path, "AWS_EC2_METADATA_DISABLED": "true"}
     log = tmp_path / "output"
     with open(log, "wb") as output:
-        process = subprocess.Popen(["bash", "-c", script(pages, port_base, path)], cwd=home, env=env, stdin=subprocess.DEVNULL,
-                                   stdout=output, stderr=subprocess.STDOUT, start_new_session=True)
+        process = subprocess.Popen(
+            ["bash", "-c", script(pages, port_base, path)],
+            cwd=home,
+            env=env,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
         try:
             status = process.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
@@ -86,7 +101,7 @@ def follow(pages, tmp_path):
                 pass
             process.wait()
     printed = log.read_text(errors="replace")
-    failed = printed[printed.rfind("\n== docs/"):]
+    failed = printed[printed.rfind("\n== docs/") :]
     assert status == 0, f"exit status {status} of{failed[:6000]}"
     return printed
 

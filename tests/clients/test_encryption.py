@@ -23,7 +23,10 @@ class TestOwnKeys:
     def test_the_key_opens_the_object(self, s3, bucket, size):
         data = bytes(range(256)) * (size // 256) + b"x" * (size % 256)
         put = s3.put_object(Bucket=bucket, Key="k", Body=data, **own())
-        assert put["SSECustomerAlgorithm"] == "AES256" and put["SSECustomerKeyMD5"] == base64.b64encode(hashlib.md5(KEY).digest()).decode()
+        assert (
+            put["SSECustomerAlgorithm"] == "AES256"
+            and put["SSECustomerKeyMD5"] == base64.b64encode(hashlib.md5(KEY).digest()).decode()
+        )
         got = s3.get_object(Bucket=bucket, Key="k", **own())
         assert body(got) == data and got["SSECustomerAlgorithm"] == "AES256"
         assert s3.head_object(Bucket=bucket, Key="k", **own())["ContentLength"] == size
@@ -32,7 +35,10 @@ class TestOwnKeys:
         data = bytes(range(256)) * (5 * MIB // 256)
         s3.put_object(Bucket=bucket, Key="k", Body=data, **own())
         for first, last in ((0, 0), (65_535, 65_537), (4 * MIB - 3, 4 * MIB + 3), (5 * MIB - 2, 5 * MIB - 1)):
-            assert body(s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={first}-{last}", **own())) == data[first : last + 1]
+            assert (
+                body(s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={first}-{last}", **own()))
+                == data[first : last + 1]
+            )
 
     def test_a_missing_or_wrong_key_is_refused(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", **own())
@@ -50,12 +56,33 @@ class TestOwnKeys:
             s3.get_object(Bucket=bucket, Key="k", **own())
         assert status(caught.value.response) == 400
 
-    @pytest.mark.parametrize("drop, change", [("key", None), ("key-MD5", None), ("algorithm", None), (None, {"key-MD5": "AAAAAAAAAAAAAAAAAAAAAA=="}), (None, {"algorithm": "AES128"}), (None, {"key": "c2hvcnQ="})])
+    @pytest.mark.parametrize(
+        "drop, change",
+        [
+            ("key", None),
+            ("key-MD5", None),
+            ("algorithm", None),
+            (None, {"key-MD5": "AAAAAAAAAAAAAAAAAAAAAA=="}),
+            (None, {"algorithm": "AES128"}),
+            (None, {"key": "c2hvcnQ="}),
+        ],
+    )
     def test_malformed_headers_are_refused(self, raw, s3, bucket, drop, change):
         prefix = "x-amz-server-side-encryption-customer-"
-        given = {"algorithm": "AES256", "key": base64.b64encode(KEY).decode(), "key-MD5": base64.b64encode(hashlib.md5(KEY).digest()).decode(), **(change or {})}
-        answer = raw("PUT", f"/{bucket}/k", {prefix + name: value for name, value in given.items() if name != drop}, b"x")
-        assert answer.status == 400 and answer.code in ("InvalidArgument", "InvalidRequest", "InvalidEncryptionAlgorithmError"), answer.body
+        given = {
+            "algorithm": "AES256",
+            "key": base64.b64encode(KEY).decode(),
+            "key-MD5": base64.b64encode(hashlib.md5(KEY).digest()).decode(),
+            **(change or {}),
+        }
+        answer = raw(
+            "PUT", f"/{bucket}/k", {prefix + name: value for name, value in given.items() if name != drop}, b"x"
+        )
+        assert answer.status == 400 and answer.code in (
+            "InvalidArgument",
+            "InvalidRequest",
+            "InvalidEncryptionAlgorithmError",
+        ), answer.body
         with refused(404):
             s3.head_object(Bucket=bucket, Key="k")
 
@@ -65,9 +92,13 @@ class TestOwnKeys:
         with pytest.raises(s3.exceptions.ClientError):
             s3.upload_part(**named, PartNumber=1, Body=b"x")
         for number, data in ((1, b"a" * 5 * MIB), (2, b"tail")):
-            parts.append({"PartNumber": number, "ETag": s3.upload_part(**named, PartNumber=number, Body=data, **own())["ETag"]})
+            parts.append(
+                {"PartNumber": number, "ETag": s3.upload_part(**named, PartNumber=number, Body=data, **own())["ETag"]}
+            )
         s3.complete_multipart_upload(**named, MultipartUpload={"Parts": parts}, **own())
-        assert body(s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={5 * MIB - 2}-{5 * MIB + 1}", **own())) == b"aata"
+        assert (
+            body(s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={5 * MIB - 2}-{5 * MIB + 1}", **own())) == b"aata"
+        )
 
     def test_parts_refuse_headers_of_server_keys(self, raw, s3, bucket):
         upload = s3.create_multipart_upload(Bucket=bucket, Key="k", ServerSideEncryption="AES256")["UploadId"]
@@ -92,7 +123,14 @@ class TestOwnKeys:
 
 
 class TestServerKeys:
-    @pytest.mark.parametrize("asked", [{"ServerSideEncryption": "AES256"}, {"ServerSideEncryption": "aws:kms"}, {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "some-key"}])
+    @pytest.mark.parametrize(
+        "asked",
+        [
+            {"ServerSideEncryption": "AES256"},
+            {"ServerSideEncryption": "aws:kms"},
+            {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "some-key"},
+        ],
+    )
     def test_requested_encryption_is_applied_and_returned(self, cluster, clients, s3, bucket, asked):
         put = s3.put_object(Bucket=bucket, Key="k", Body=b"bytes", **asked)
         assert put["ServerSideEncryption"] == asked["ServerSideEncryption"]
@@ -107,7 +145,12 @@ class TestServerKeys:
         assert (answer.status, answer.code) == (400, "InvalidArgument"), answer.body
 
     def test_a_key_id_requires_kms(self, raw, bucket):
-        answer = raw("PUT", f"/{bucket}/k", {"x-amz-server-side-encryption": "AES256", "x-amz-server-side-encryption-aws-kms-key-id": "a"}, b"x")
+        answer = raw(
+            "PUT",
+            f"/{bucket}/k",
+            {"x-amz-server-side-encryption": "AES256", "x-amz-server-side-encryption-aws-kms-key-id": "a"},
+            b"x",
+        )
         assert answer.status == 400
 
     def test_own_and_server_keys_exclude_each_other(self, s3, bucket):

@@ -73,10 +73,18 @@ class Node:
 
     def client(self, service, access_key, secret_key, token=None):
         return boto3.client(
-            service, endpoint_url=self.ready["datacenters"][0]["s3"], region_name="dc-a", aws_access_key_id=access_key,
-            aws_secret_access_key=secret_key, aws_session_token=token,
-            config=Config(signature_version="s3v4" if service == "s3" else "v4", s3={"addressing_style": "path"},
-                          retries={"total_max_attempts": 1}))
+            service,
+            endpoint_url=self.ready["datacenters"][0]["s3"],
+            region_name="dc-a",
+            aws_access_key_id=access_key,
+            aws_secret_access_key=secret_key,
+            aws_session_token=token,
+            config=Config(
+                signature_version="s3v4" if service == "s3" else "v4",
+                s3={"addressing_style": "path"},
+                retries={"total_max_attempts": 1},
+            ),
+        )
 
 
 @pytest.fixture

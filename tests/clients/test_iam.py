@@ -14,19 +14,43 @@ from conftest import KEYS, body, fresh_name, refused, status
 
 
 def client_of(cluster, service, keys, datacenter="dc-a"):
-    return boto3.client(service, endpoint_url=cluster.datacenters[datacenter]["s3"], region_name=datacenter, aws_access_key_id=keys[0], aws_secret_access_key=keys[1],
-                        config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}))
+    return boto3.client(
+        service,
+        endpoint_url=cluster.datacenters[datacenter]["s3"],
+        region_name=datacenter,
+        aws_access_key_id=keys[0],
+        aws_secret_access_key=keys[1],
+        config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
+    )
 
 
 def session_client(cluster, service, given, datacenter="dc-a"):
     """A client with temporary credentials from STS."""
-    return boto3.client(service, endpoint_url=cluster.datacenters[datacenter]["s3"], region_name=datacenter, aws_access_key_id=given["AccessKeyId"], aws_secret_access_key=given["SecretAccessKey"],
-                        aws_session_token=given["SessionToken"], config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}))
+    return boto3.client(
+        service,
+        endpoint_url=cluster.datacenters[datacenter]["s3"],
+        region_name=datacenter,
+        aws_access_key_id=given["AccessKeyId"],
+        aws_secret_access_key=given["SecretAccessKey"],
+        aws_session_token=given["SessionToken"],
+        config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
+    )
 
 
 def role_of(iam, name):
     """Creates a role that has all permissions and that the user `name` may assume."""
-    trust = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]}, "Action": "sts:AssumeRole"}]})
+    trust = json.dumps(
+        {
+            "Version": "2012-10-17",
+            "Statement": [
+                {
+                    "Effect": "Allow",
+                    "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]},
+                    "Action": "sts:AssumeRole",
+                }
+            ],
+        }
+    )
     role = iam.create_role(RoleName=f"role-{fresh_name()}", AssumeRolePolicyDocument=trust)["Role"]
     iam.put_role_policy(RoleName=role["RoleName"], PolicyName="all", PolicyDocument=policy("*"))
     return role
@@ -46,7 +70,9 @@ def iam(cluster):
 
 
 def policy(action, resource="*", effect="Allow"):
-    return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": effect, "Action": action, "Resource": resource}]})
+    return json.dumps(
+        {"Version": "2012-10-17", "Statement": [{"Effect": effect, "Action": action, "Resource": resource}]}
+    )
 
 
 @pytest.fixture
@@ -76,7 +102,9 @@ def test_a_user_may_what_its_policies_allow(cluster, s3, iam, user, bucket):
     client = client_of(cluster, "s3", keys)
     with refused(403, "AccessDenied"):
         client.get_object(Bucket=bucket, Key="k")
-    iam.put_user_policy(UserName=name, PolicyName="read", PolicyDocument=policy("s3:GetObject", f"arn:aws:s3:::{bucket}/*"))
+    iam.put_user_policy(
+        UserName=name, PolicyName="read", PolicyDocument=policy("s3:GetObject", f"arn:aws:s3:::{bucket}/*")
+    )
     assert body(client.get_object(Bucket=bucket, Key="k")) == b"x"
     with refused(403, "AccessDenied"):
         client.put_object(Bucket=bucket, Key="k")
@@ -91,10 +119,14 @@ def test_logging_requires_the_right_to_write_to_the_target(cluster, s3, iam, use
     s3.create_bucket(Bucket=target)
     client = client_of(cluster, "s3", keys)
     logging = {"LoggingEnabled": {"TargetBucket": target, "TargetPrefix": "logs/"}}
-    iam.put_user_policy(UserName=name, PolicyName="log", PolicyDocument=policy("s3:PutBucketLogging", f"arn:aws:s3:::{bucket}"))
+    iam.put_user_policy(
+        UserName=name, PolicyName="log", PolicyDocument=policy("s3:PutBucketLogging", f"arn:aws:s3:::{bucket}")
+    )
     with refused(403, "AccessDenied"):
         client.put_bucket_logging(Bucket=bucket, BucketLoggingStatus=logging)
-    iam.put_user_policy(UserName=name, PolicyName="write", PolicyDocument=policy("s3:PutObject", f"arn:aws:s3:::{target}/logs/*"))
+    iam.put_user_policy(
+        UserName=name, PolicyName="write", PolicyDocument=policy("s3:PutObject", f"arn:aws:s3:::{target}/logs/*")
+    )
     client.put_bucket_logging(Bucket=bucket, BucketLoggingStatus=logging)
     client.put_bucket_logging(Bucket=bucket, BucketLoggingStatus={})
 
@@ -157,7 +189,18 @@ def test_get_caller_identity(cluster, user):
 def test_a_role_is_assumed(cluster, s3, iam, user, bucket):
     name, keys = user
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    trust = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]}, "Action": "sts:AssumeRole"}]})
+    trust = json.dumps(
+        {
+            "Version": "2012-10-17",
+            "Statement": [
+                {
+                    "Effect": "Allow",
+                    "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]},
+                    "Action": "sts:AssumeRole",
+                }
+            ],
+        }
+    )
     role = iam.create_role(RoleName=f"role-{fresh_name()}", AssumeRolePolicyDocument=trust)["Role"]
     iam.put_role_policy(RoleName=role["RoleName"], PolicyName="read", PolicyDocument=policy("s3:GetObject"))
     sts = client_of(cluster, "sts", keys)
@@ -165,8 +208,15 @@ def test_a_role_is_assumed(cluster, s3, iam, user, bucket):
     given = taken["Credentials"]
 
     def session(token=given["SessionToken"], datacenter="dc-a"):
-        return boto3.client("s3", endpoint_url=cluster.datacenters[datacenter]["s3"], region_name=datacenter, aws_access_key_id=given["AccessKeyId"], aws_secret_access_key=given["SecretAccessKey"],
-                            aws_session_token=token, config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}))
+        return boto3.client(
+            "s3",
+            endpoint_url=cluster.datacenters[datacenter]["s3"],
+            region_name=datacenter,
+            aws_access_key_id=given["AccessKeyId"],
+            aws_secret_access_key=given["SecretAccessKey"],
+            aws_session_token=token,
+            config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
+        )
 
     assert body(session().get_object(Bucket=bucket, Key="k")) == b"x"
     with refused(403, "AccessDenied"):
@@ -183,21 +233,41 @@ def test_a_role_is_assumed(cluster, s3, iam, user, bucket):
 
 def test_a_managed_policy_has_versions(cluster, s3, iam, user, bucket):
     name, keys = user
-    arn = iam.create_policy(PolicyName=f"policy-{fresh_name()}", PolicyDocument=policy("s3:ListBucket"))["Policy"]["Arn"]
+    arn = iam.create_policy(PolicyName=f"policy-{fresh_name()}", PolicyDocument=policy("s3:ListBucket"))["Policy"][
+        "Arn"
+    ]
     iam.attach_user_policy(UserName=name, PolicyArn=arn)
     client = client_of(cluster, "s3", keys)
     with refused(403, "AccessDenied"):
         client.put_object(Bucket=bucket, Key="k")
-    assert iam.create_policy_version(PolicyArn=arn, PolicyDocument=policy("s3:PutObject"), SetAsDefault=True)["PolicyVersion"]["VersionId"] == "v2"
+    assert (
+        iam.create_policy_version(PolicyArn=arn, PolicyDocument=policy("s3:PutObject"), SetAsDefault=True)[
+            "PolicyVersion"
+        ]["VersionId"]
+        == "v2"
+    )
     assert status(client.put_object(Bucket=bucket, Key="k")) == 200
     with refused(403, "AccessDenied"):
         client.list_objects_v2(Bucket=bucket)
-    assert iam.create_policy_version(PolicyArn=arn, PolicyDocument=policy("s3:*"))["PolicyVersion"]["IsDefaultVersion"] is False
+    assert (
+        iam.create_policy_version(PolicyArn=arn, PolicyDocument=policy("s3:*"))["PolicyVersion"]["IsDefaultVersion"]
+        is False
+    )
     returned = iam.list_policy_versions(PolicyArn=arn)["Versions"]
-    assert [(version["VersionId"], version["IsDefaultVersion"]) for version in returned] == [("v3", False), ("v2", True), ("v1", False)]
-    assert iam.get_policy_version(PolicyArn=arn, VersionId="v1")["PolicyVersion"]["Document"]["Statement"][0]["Action"] == "s3:ListBucket"
+    assert [(version["VersionId"], version["IsDefaultVersion"]) for version in returned] == [
+        ("v3", False),
+        ("v2", True),
+        ("v1", False),
+    ]
+    assert (
+        iam.get_policy_version(PolicyArn=arn, VersionId="v1")["PolicyVersion"]["Document"]["Statement"][0]["Action"]
+        == "s3:ListBucket"
+    )
     iam.set_default_policy_version(PolicyArn=arn, VersionId="v1")
-    assert status(client.list_objects_v2(Bucket=bucket)) == 200 and iam.get_policy(PolicyArn=arn)["Policy"]["DefaultVersionId"] == "v1"
+    assert (
+        status(client.list_objects_v2(Bucket=bucket)) == 200
+        and iam.get_policy(PolicyArn=arn)["Policy"]["DefaultVersionId"] == "v1"
+    )
     with refused(409, "DeleteConflict"):
         iam.delete_policy_version(PolicyArn=arn, VersionId="v1")
     iam.detach_user_policy(UserName=name, PolicyArn=arn)
@@ -214,10 +284,18 @@ def test_a_managed_policy_has_versions(cluster, s3, iam, user, bucket):
 
 def test_the_lists_that_tools_read_before_they_delete_a_user(iam, user):
     name, _ = user
-    for call, members in (("list_mfa_devices", "MFADevices"), ("list_ssh_public_keys", "SSHPublicKeys"), ("list_signing_certificates", "Certificates"), ("list_service_specific_credentials", "ServiceSpecificCredentials")):
+    for call, members in (
+        ("list_mfa_devices", "MFADevices"),
+        ("list_ssh_public_keys", "SSHPublicKeys"),
+        ("list_signing_certificates", "Certificates"),
+        ("list_service_specific_credentials", "ServiceSpecificCredentials"),
+    ):
         assert getattr(iam, call)(UserName=name)[members] == []
     assert iam.list_virtual_mfa_devices()["VirtualMFADevices"] == []
-    assert iam.list_open_id_connect_providers()["OpenIDConnectProviderList"] == [] and iam.list_saml_providers()["SAMLProviderList"] == []
+    assert (
+        iam.list_open_id_connect_providers()["OpenIDConnectProviderList"] == []
+        and iam.list_saml_providers()["SAMLProviderList"] == []
+    )
     with refused(404, "NoSuchEntity"):
         iam.delete_login_profile(UserName=name)
 
@@ -234,31 +312,86 @@ def test_creating_a_bucket_needs_the_rights_for_its_settings(cluster, iam, user)
 
 def test_managed_policies_limit_a_session(cluster, s3, iam, user, bucket):
     name, keys = user
-    trust = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]}, "Action": "sts:AssumeRole"}]})
+    trust = json.dumps(
+        {
+            "Version": "2012-10-17",
+            "Statement": [
+                {
+                    "Effect": "Allow",
+                    "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]},
+                    "Action": "sts:AssumeRole",
+                }
+            ],
+        }
+    )
     role = iam.create_role(RoleName=f"role-{fresh_name()}", AssumeRolePolicyDocument=trust)["Role"]
     iam.put_role_policy(RoleName=role["RoleName"], PolicyName="all", PolicyDocument=policy("s3:*"))
     sts = client_of(cluster, "sts", keys)
-    given = sts.assume_role(RoleArn=role["Arn"], RoleSessionName="session", Policy=policy("s3:DeleteObject"), PolicyArns=[{"arn": "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"}])["Credentials"]
-    client = boto3.client("s3", endpoint_url=cluster.datacenters["dc-a"]["s3"], region_name="dc-a", aws_access_key_id=given["AccessKeyId"], aws_secret_access_key=given["SecretAccessKey"],
-                          aws_session_token=given["SessionToken"], config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}))
-    assert status(client.list_objects_v2(Bucket=bucket)) == 200 and status(client.delete_object(Bucket=bucket, Key="k")) == 204
+    given = sts.assume_role(
+        RoleArn=role["Arn"],
+        RoleSessionName="session",
+        Policy=policy("s3:DeleteObject"),
+        PolicyArns=[{"arn": "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"}],
+    )["Credentials"]
+    client = boto3.client(
+        "s3",
+        endpoint_url=cluster.datacenters["dc-a"]["s3"],
+        region_name="dc-a",
+        aws_access_key_id=given["AccessKeyId"],
+        aws_secret_access_key=given["SecretAccessKey"],
+        aws_session_token=given["SessionToken"],
+        config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
+    )
+    assert (
+        status(client.list_objects_v2(Bucket=bucket)) == 200
+        and status(client.delete_object(Bucket=bucket, Key="k")) == 204
+    )
     with refused(403, "AccessDenied"):
         client.put_object(Bucket=bucket, Key="k")
     with refused(404, "NoSuchEntity"):
-        sts.assume_role(RoleArn=role["Arn"], RoleSessionName="session", PolicyArns=[{"arn": "arn:aws:iam::aws:policy/None"}])
+        sts.assume_role(
+            RoleArn=role["Arn"], RoleSessionName="session", PolicyArns=[{"arn": "arn:aws:iam::aws:policy/None"}]
+        )
 
 
 def test_a_policy_can_end_sessions_by_their_issue_time(cluster, s3, iam, user, bucket):
     name, keys = user
-    trust = json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]}, "Action": "sts:AssumeRole"}]})
+    trust = json.dumps(
+        {
+            "Version": "2012-10-17",
+            "Statement": [
+                {
+                    "Effect": "Allow",
+                    "Principal": {"AWS": iam.get_user(UserName=name)["User"]["Arn"]},
+                    "Action": "sts:AssumeRole",
+                }
+            ],
+        }
+    )
     role = iam.create_role(RoleName=f"role-{fresh_name()}", AssumeRolePolicyDocument=trust)["Role"]
     iam.put_role_policy(RoleName=role["RoleName"], PolicyName="all", PolicyDocument=policy("s3:*"))
     given = client_of(cluster, "sts", keys).assume_role(RoleArn=role["Arn"], RoleSessionName="session")["Credentials"]
-    client = boto3.client("s3", endpoint_url=cluster.datacenters["dc-a"]["s3"], region_name="dc-a", aws_access_key_id=given["AccessKeyId"], aws_secret_access_key=given["SecretAccessKey"],
-                          aws_session_token=given["SessionToken"], config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}))
+    client = boto3.client(
+        "s3",
+        endpoint_url=cluster.datacenters["dc-a"]["s3"],
+        region_name="dc-a",
+        aws_access_key_id=given["AccessKeyId"],
+        aws_secret_access_key=given["SecretAccessKey"],
+        aws_session_token=given["SessionToken"],
+        config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
+    )
     for moment, passes in (("2020-01-01T00:00:00Z", True), ("2100-01-01T00:00:00Z", False)):
-        revoke = {"Effect": "Deny", "Action": "*", "Resource": "*", "Condition": {"DateLessThan": {"aws:TokenIssueTime": moment}}}
-        iam.put_role_policy(RoleName=role["RoleName"], PolicyName="revoke", PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [revoke]}))
+        revoke = {
+            "Effect": "Deny",
+            "Action": "*",
+            "Resource": "*",
+            "Condition": {"DateLessThan": {"aws:TokenIssueTime": moment}},
+        }
+        iam.put_role_policy(
+            RoleName=role["RoleName"],
+            PolicyName="revoke",
+            PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [revoke]}),
+        )
         if passes:
             assert status(client.list_objects_v2(Bucket=bucket)) == 200
         else:
@@ -273,7 +406,12 @@ def test_a_deny_for_all_others_does_not_apply_to_the_named_user(cluster, s3, iam
     for name in (user[0], other):
         iam.put_user_policy(UserName=name, PolicyName="all", PolicyDocument=policy("s3:*"))
     spared = ["arn:aws:iam::ann:root", f"arn:aws:iam::ann:user/{user[0]}"]
-    statement = {"Effect": "Deny", "NotPrincipal": {"AWS": spared}, "Action": "s3:*", "Resource": f"arn:aws:s3:::{bucket}"}
+    statement = {
+        "Effect": "Deny",
+        "NotPrincipal": {"AWS": spared},
+        "Action": "s3:*",
+        "Resource": f"arn:aws:s3:::{bucket}",
+    }
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": statement}))
     for client in (s3, client_of(cluster, "s3", user[1])):
         assert status(client.list_objects_v2(Bucket=bucket)) == 200
@@ -293,7 +431,19 @@ def test_no_policy_of_an_account_reaches_its_root_or_its_administrators(cluster)
     root, helper = f"root-{fresh_name()}", f"helper-{fresh_name()}"
     keys = {name: (f"{name.upper().replace('-', '')}KEY", "secret") for name in (root, helper)}
     for name, more in ((root, ()), (helper, ("--account", root))):
-        cluster.cli("user", "create", name, "--id", name, "--access-key", keys[name][0], "--secret-key", keys[name][1], "--admin", *more)
+        cluster.cli(
+            "user",
+            "create",
+            name,
+            "--id",
+            name,
+            "--access-key",
+            keys[name][0],
+            "--secret-key",
+            keys[name][1],
+            "--admin",
+            *more,
+        )
     administrator = client_of(cluster, "iam", keys[root])
     administrator.create_user(UserName="clerk")
     administrator.create_group(GroupName="everybody")
@@ -304,12 +454,22 @@ def test_no_policy_of_an_account_reaches_its_root_or_its_administrators(cluster)
     for target in (root, helper, "ann", "admin"):
         name = {"UserName": target}
         for call, fields in (
-            ("create_access_key", {}), ("list_access_keys", {}), ("get_user", {}), ("delete_user", {}), ("list_user_policies", {}),
-            ("update_access_key", {"AccessKeyId": keys[root][0], "Status": "Inactive"}), ("delete_access_key", {"AccessKeyId": keys[root][0]}),
-            ("put_user_policy", {"PolicyName": "p", "PolicyDocument": allow_all}), ("delete_user_policy", {"PolicyName": "p"}),
-            ("attach_user_policy", {"PolicyArn": "arn:aws:iam::aws:policy/AdministratorAccess"}), ("update_user", {"NewUserName": "x"}),
-            ("add_user_to_group", {"GroupName": "everybody"}), ("tag_user", {"Tags": [{"Key": "a", "Value": "b"}]}), ("list_user_tags", {}),
-            ("list_groups_for_user", {}), ("list_attached_user_policies", {}),
+            ("create_access_key", {}),
+            ("list_access_keys", {}),
+            ("get_user", {}),
+            ("delete_user", {}),
+            ("list_user_policies", {}),
+            ("update_access_key", {"AccessKeyId": keys[root][0], "Status": "Inactive"}),
+            ("delete_access_key", {"AccessKeyId": keys[root][0]}),
+            ("put_user_policy", {"PolicyName": "p", "PolicyDocument": allow_all}),
+            ("delete_user_policy", {"PolicyName": "p"}),
+            ("attach_user_policy", {"PolicyArn": "arn:aws:iam::aws:policy/AdministratorAccess"}),
+            ("update_user", {"NewUserName": "x"}),
+            ("add_user_to_group", {"GroupName": "everybody"}),
+            ("tag_user", {"Tags": [{"Key": "a", "Value": "b"}]}),
+            ("list_user_tags", {}),
+            ("list_groups_for_user", {}),
+            ("list_attached_user_policies", {}),
         ):
             with refused(404, "NoSuchEntity"):
                 getattr(clerk, call)(**name, **fields)
@@ -317,7 +477,10 @@ def test_no_policy_of_an_account_reaches_its_root_or_its_administrators(cluster)
         clerk.create_user(UserName=root)
     # The root user and administrators can access their own entries, and the clerk its own.
     assert administrator.list_access_keys(UserName=root)["AccessKeyMetadata"][0]["AccessKeyId"] == keys[root][0]
-    assert client_of(cluster, "iam", keys[helper]).list_access_keys()["AccessKeyMetadata"][0]["AccessKeyId"] == keys[helper][0]
+    assert (
+        client_of(cluster, "iam", keys[helper]).list_access_keys()["AccessKeyMetadata"][0]["AccessKeyId"]
+        == keys[helper][0]
+    )
     assert len(clerk.list_access_keys()["AccessKeyMetadata"]) == 1
 
 
@@ -355,8 +518,14 @@ def test_sessions_end_with_their_key_in_every_datacenter(cluster, iam, user, buc
     role = role_of(iam, name)
     cluster.settle()
     given = client_of(cluster, "sts", keys).get_session_token()["Credentials"]
-    taken = session_client(cluster, "sts", given).assume_role(RoleArn=role["Arn"], RoleSessionName="session")["Credentials"]
-    sessions = [session_client(cluster, "s3", credentials, datacenter) for credentials in (given, taken) for datacenter in ("dc-a", "dc-b")]
+    taken = session_client(cluster, "sts", given).assume_role(RoleArn=role["Arn"], RoleSessionName="session")[
+        "Credentials"
+    ]
+    sessions = [
+        session_client(cluster, "s3", credentials, datacenter)
+        for credentials in (given, taken)
+        for datacenter in ("dc-a", "dc-b")
+    ]
     for session in sessions:
         assert status(session.list_objects_v2(Bucket=bucket)) == 200
     if ending == "disabled":
@@ -384,15 +553,26 @@ def test_a_recreated_user_inherits_nothing(cluster, s3, iam, bucket):
 
     arn, first = make()
     user_id = iam.get_user(UserName=name)["User"]["UserId"]
-    statement = {"Effect": "Allow", "Principal": {"AWS": arn}, "Action": "s3:ListBucket", "Resource": f"arn:aws:s3:::{bucket}"}
+    statement = {
+        "Effect": "Allow",
+        "Principal": {"AWS": arn},
+        "Action": "s3:ListBucket",
+        "Resource": f"arn:aws:s3:::{bucket}",
+    }
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
-    trust = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": {"AWS": arn}, "Action": "sts:AssumeRole"}]}
+    trust = {
+        "Version": "2012-10-17",
+        "Statement": [{"Effect": "Allow", "Principal": {"AWS": arn}, "Action": "sts:AssumeRole"}],
+    }
     role = iam.create_role(RoleName=f"role-{fresh_name()}", AssumeRolePolicyDocument=json.dumps(trust))["Role"]
     assert principal() == arn and role["AssumeRolePolicyDocument"] == trust
     assert status(first.list_objects_v2(Bucket=bucket)) == 200
     delete_user(iam, name)
     assert principal() == user_id
-    assert iam.get_role(RoleName=role["RoleName"])["Role"]["AssumeRolePolicyDocument"]["Statement"][0]["Principal"]["AWS"] == user_id
+    assert (
+        iam.get_role(RoleName=role["RoleName"])["Role"]["AssumeRolePolicyDocument"]["Statement"][0]["Principal"]["AWS"]
+        == user_id
+    )
     again, second = make()
     assert again == arn and principal() == user_id
     with refused(403, "AccessDenied"):
@@ -404,7 +584,10 @@ def test_encrypted_objects_need_rights_to_their_key(cluster, s3, iam, user, buck
     client = client_of(cluster, "s3", keys)
 
     def may(*statements):
-        document = {"Version": "2012-10-17", "Statement": [{"Effect": effect, "Action": actions, "Resource": "*"} for effect, actions in statements]}
+        document = {
+            "Version": "2012-10-17",
+            "Statement": [{"Effect": effect, "Action": actions, "Resource": "*"} for effect, actions in statements],
+        }
         iam.put_user_policy(UserName=name, PolicyName="keys", PolicyDocument=json.dumps(document))
 
     kms, named = {"ServerSideEncryption": "aws:kms"}, {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "some-key"}
@@ -416,7 +599,10 @@ def test_encrypted_objects_need_rights_to_their_key(cluster, s3, iam, user, buck
     may(("Allow", "s3:*"))
     assert body(client.get_object(Bucket=bucket, Key="kms")) == b"x"
     client.put_object(Bucket=bucket, Key="new", Body=b"x", **kms)
-    for call in (lambda: client.get_object(Bucket=bucket, Key="named"), lambda: client.put_object(Bucket=bucket, Key="new", Body=b"x", **named)):
+    for call in (
+        lambda: client.get_object(Bucket=bucket, Key="named"),
+        lambda: client.put_object(Bucket=bucket, Key="new", Body=b"x", **named),
+    ):
         with refused(403, "AccessDenied"):
             call()
     may(("Allow", ["s3:*", "kms:Decrypt", "kms:GenerateDataKey"]))
@@ -489,7 +675,9 @@ def test_expensive_policies_of_one_client_do_not_delay_others(cluster, s3, bucke
     started = time.monotonic()
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
         watcher = pool.submit(watch)
-        deletions = [pool.submit(s3.delete_objects, Bucket=bucket, Delete={"Objects": objects, "Quiet": True}) for _ in range(3)]
+        deletions = [
+            pool.submit(s3.delete_objects, Bucket=bucket, Delete={"Objects": objects, "Quiet": True}) for _ in range(3)
+        ]
         try:
             assert all("Errors" not in deletion.result() for deletion in deletions)
         finally:

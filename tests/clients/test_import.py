@@ -35,7 +35,9 @@ OBJECTS = 50_000 if os.environ.get("FULL") == "1" else 300
 def program(name):
     found = shutil.which(name)
     # Midnight Commander has the same name as MinIO's client.
-    if found and (name != "mc" or "minio" in subprocess.run([found, "--version"], capture_output=True, text=True).stdout.lower()):
+    if found and (
+        name != "mc" or "minio" in subprocess.run([found, "--version"], capture_output=True, text=True).stdout.lower()
+    ):
         return found
     place = Path(os.environ.get("MERIDIAN_CACHE", "/tmp")) / "stores" / name
     found = place / "bin" / name
@@ -55,15 +57,31 @@ class Store:
     def __init__(self, words, endpoint, directory, keys=KEYS, env=None):
         self.endpoint, self.keys = endpoint, keys
         self.log = open(directory / "store.log", "wb")
-        self.process = subprocess.Popen([str(word) for word in words], stdout=self.log, stderr=self.log, cwd=directory,
-                                        env={**os.environ, "HOME": str(directory), **(env or {})})
+        self.process = subprocess.Popen(
+            [str(word) for word in words],
+            stdout=self.log,
+            stderr=self.log,
+            cwd=directory,
+            env={**os.environ, "HOME": str(directory), **(env or {})},
+        )
 
     def client(self, keys=None):
         access_key, secret_key = keys or self.keys
-        config = Config(s3={"addressing_style": "path"}, retries={"max_attempts": 2}, connect_timeout=5,
-                        request_checksum_calculation="when_required", response_checksum_validation="when_required")
-        return boto3.client("s3", endpoint_url=self.endpoint, region_name="us-east-1", aws_access_key_id=access_key,
-                            aws_secret_access_key=secret_key, config=config)
+        config = Config(
+            s3={"addressing_style": "path"},
+            retries={"max_attempts": 2},
+            connect_timeout=5,
+            request_checksum_calculation="when_required",
+            response_checksum_validation="when_required",
+        )
+        return boto3.client(
+            "s3",
+            endpoint_url=self.endpoint,
+            region_name="us-east-1",
+            aws_access_key_id=access_key,
+            aws_secret_access_key=secret_key,
+            config=config,
+        )
 
     def wait(self):
         deadline = time.monotonic() + 60
@@ -100,8 +118,14 @@ def wait_for(cluster, name, state):
 
 def client_of(cluster, keys, datacenter="dc-a"):
     config = Config(s3={"addressing_style": "path"}, retries={"max_attempts": 0})
-    return boto3.client("s3", endpoint_url=cluster.datacenters[datacenter]["s3"], region_name=datacenter,
-                        aws_access_key_id=keys[0], aws_secret_access_key=keys[1], config=config)
+    return boto3.client(
+        "s3",
+        endpoint_url=cluster.datacenters[datacenter]["s3"],
+        region_name=datacenter,
+        aws_access_key_id=keys[0],
+        aws_secret_access_key=keys[1],
+        config=config,
+    )
 
 
 def date(one):
@@ -114,7 +138,10 @@ def all_versions(client, bucket):
     found = []
     for page in client.get_paginator("list_object_versions").paginate(Bucket=bucket):
         for kind in ("Versions", "DeleteMarkers"):
-            found += [(one["Key"], one["VersionId"], date(one), one.get("ETag"), one.get("Size")) for one in page.get(kind, [])]
+            found += [
+                (one["Key"], one["VersionId"], date(one), one.get("ETag"), one.get("Size"))
+                for one in page.get(kind, [])
+            ]
     return sorted(found, key=str)
 
 
@@ -147,14 +174,21 @@ def assert_moved(client, bucket, listed, objects, written):
     here = all_objects(client, bucket)
     assert set(here) == set(listed) | set(written)
     assert not [key for key in listed if key not in written and here[key] != listed[key]], "date, ETag or size differs"
-    links = {key: client.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}) for key in objects | written}
+    links = {
+        key: client.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}) for key in objects | written
+    }
     # Without boto3, which would take most of the time.
-    with contextlib.closing(http.client.HTTPConnection(urlsplit(client.meta.endpoint_url).netloc, timeout=60)) as connection:
+    with contextlib.closing(
+        http.client.HTTPConnection(urlsplit(client.meta.endpoint_url).netloc, timeout=60)
+    ) as connection:
         for key, content in (objects | written).items():
             connection.request("GET", "{0.path}?{0.query}".format(urlsplit(links[key])))
             found = connection.getresponse()
             assert found.read() == content, key
-            assert key in written or (found.getheader("content-type"), found.getheader("x-amz-meta-foo")) == ("text/x", "bar")
+            assert key in written or (found.getheader("content-type"), found.getheader("x-amz-meta-foo")) == (
+                "text/x",
+                "bar",
+            )
 
 
 class Clients:
@@ -206,7 +240,15 @@ def working_clients(s3, bucket, objects):
 def minio(tmp_path):
     port = free_ports()
     env = {"MINIO_ROOT_USER": KEYS[0], "MINIO_ROOT_PASSWORD": KEYS[1]}
-    words = [program("minio"), "server", "--address", f"127.0.0.1:{port}", "--console-address", f"127.0.0.1:{port + 1}", tmp_path / "data"]
+    words = [
+        program("minio"),
+        "server",
+        "--address",
+        f"127.0.0.1:{port}",
+        "--console-address",
+        f"127.0.0.1:{port + 1}",
+        tmp_path / "data",
+    ]
     store = Store(words, f"http://127.0.0.1:{port}", tmp_path, env=env)
     try:
         store.wait()
@@ -224,28 +266,43 @@ def test_clients_of_minio_move_with_their_keys_and_all_versions(cluster, minio, 
     root.put_bucket_versioning(Bucket=versioned, VersioningConfiguration={"Status": "Enabled"})
     objects = {f"d{number % 7}/{number}": f"{number}".encode() * 100 for number in range(OBJECTS)}
     put_all(root, plain, objects)
-    readable = {"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": ["s3:GetObject"], "Resource": [f"arn:aws:s3:::{versioned}/public/*"]}
+    readable = {
+        "Effect": "Allow",
+        "Principal": {"AWS": ["*"]},
+        "Action": ["s3:GetObject"],
+        "Resource": [f"arn:aws:s3:::{versioned}/public/*"],
+    }
     root.put_bucket_policy(Bucket=versioned, Policy=json.dumps({"Version": "2012-10-17", "Statement": [readable]}))
     root.put_bucket_tagging(Bucket=versioned, Tagging={"TagSet": [{"Key": "team", "Value": "x"}]})
     rule = {"ID": "old", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 30}}
     root.put_bucket_lifecycle_configuration(Bucket=versioned, LifecycleConfiguration={"Rules": [rule]})
     until = datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0) + datetime.timedelta(days=1)
-    root.put_object(Bucket=locked, Key="retained", Body=b"x", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=until)
+    root.put_object(
+        Bucket=locked, Key="retained", Body=b"x", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=until
+    )
     checksum = root.put_object(Bucket=versioned, Key="summed", Body=b"x", ChecksumAlgorithm="SHA256")["ChecksumSHA256"]
     for number in range(5):
-        root.put_object(Bucket=versioned, Key="k", Body=f"{number}".encode(), Metadata={"n": str(number)}, Tagging=f"n={number}")
+        root.put_object(
+            Bucket=versioned, Key="k", Body=f"{number}".encode(), Metadata={"n": str(number)}, Tagging=f"n={number}"
+        )
     root.delete_object(Bucket=versioned, Key="k")
     root.put_object(Bucket=versioned, Key="sp ace+ü", Body=b"x", ContentType="text/x", CacheControl="no-cache")
     root.put_object(Bucket=locked, Key="held", Body=b"x", ObjectLockLegalHoldStatus="ON")
     upload = root.create_multipart_upload(Bucket=plain, Key="parts")["UploadId"]
     parts = []
     for number, size in ((1, 6 * MIB), (2, 5 * MIB), (3, 5)):
-        etag = root.upload_part(Bucket=plain, Key="parts", UploadId=upload, PartNumber=number, Body=bytes([number]) * size)["ETag"]
+        etag = root.upload_part(
+            Bucket=plain, Key="parts", UploadId=upload, PartNumber=number, Body=bytes([number]) * size
+        )["ETag"]
         parts.append({"PartNumber": number, "ETag": etag})
     root.complete_multipart_upload(Bucket=plain, Key="parts", UploadId=upload, MultipartUpload={"Parts": parts})
 
     def mc(*words):
-        env = {**os.environ, "HOME": str(tmp_path), "MC_HOST_old": minio.endpoint.replace("://", f"://{KEYS[0]}:{KEYS[1]}@")}
+        env = {
+            **os.environ,
+            "HOME": str(tmp_path),
+            "MC_HOST_old": minio.endpoint.replace("://", f"://{KEYS[0]}:{KEYS[1]}@"),
+        }
         done = subprocess.run([program("mc"), *map(str, words)], capture_output=True, text=True, env=env, cwd=tmp_path)
         assert done.returncode == 0, f"{words}: {done.stdout} {done.stderr}"
 
@@ -291,11 +348,17 @@ def test_clients_of_minio_move_with_their_keys_and_all_versions(cluster, minio, 
         assert_moved(found, plain, listed, objects, clients.written)
         assert client_of(cluster, member, datacenter).head_object(Bucket=plain, Key="parts"), "group policy is missing"
         assert settings_of(admin, versioned, locked) == settings
-        assert admin.get_object_retention(Bucket=locked, Key="retained")["Retention"] == {"Mode": "GOVERNANCE", "RetainUntilDate": until}
+        assert admin.get_object_retention(Bucket=locked, Key="retained")["Retention"] == {
+            "Mode": "GOVERNANCE",
+            "RetainUntilDate": until,
+        }
         assert admin.head_object(Bucket=versioned, Key="summed", ChecksumMode="ENABLED")["ChecksumSHA256"] == checksum
         parts = found.get_object(Bucket=plain, Key="parts")
-        assert parts["ETag"].endswith('-3"') and hashlib.md5(parts["Body"].read()).digest() == hashlib.md5(
-            b"\1" * 6 * MIB + b"\2" * 5 * MIB + b"\3" * 5).digest()
+        assert (
+            parts["ETag"].endswith('-3"')
+            and hashlib.md5(parts["Body"].read()).digest()
+            == hashlib.md5(b"\1" * 6 * MIB + b"\2" * 5 * MIB + b"\3" * 5).digest()
+        )
         assert found.head_object(Bucket=plain, Key="parts", PartNumber=2)["ContentLength"] == 5 * MIB
         versions = [one for one in old[versioned] if one[0] == "k" and one[3]]
         for _, version, _, _, _ in versions:
@@ -314,15 +377,39 @@ def test_an_import_is_nearly_as_fast_as_rclone(cluster, minio):
     source, bucket, copy = minio.client(), fresh_name(), fresh_name()
     source.create_bucket(Bucket=bucket)
     with ThreadPoolExecutor(32) as pool:
-        list(pool.map(lambda number: source.put_object(Bucket=bucket, Key=f"{number:06}", Body=os.urandom(16 * 1024)), range(10_000)))
-        list(pool.map(lambda number: source.put_object(Bucket=bucket, Key=f"large/{number}", Body=os.urandom(16 * MIB)), range(32)))
+        list(
+            pool.map(
+                lambda number: source.put_object(Bucket=bucket, Key=f"{number:06}", Body=os.urandom(16 * 1024)),
+                range(10_000),
+            )
+        )
+        list(
+            pool.map(
+                lambda number: source.put_object(Bucket=bucket, Key=f"large/{number}", Body=os.urandom(16 * MIB)),
+                range(32),
+            )
+        )
     client_of(cluster, cluster.admin).create_bucket(Bucket=copy)
     env = {**clean_environment(), "RCLONE_CONFIG": "/nonexistent"}
-    for name, endpoint, keys in (("OLD", minio.endpoint, KEYS), ("NEW", cluster.datacenters["dc-a"]["s3"], cluster.admin)):
-        settings = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": endpoint, "ACCESS_KEY_ID": keys[0], "SECRET_ACCESS_KEY": keys[1]}
+    for name, endpoint, keys in (
+        ("OLD", minio.endpoint, KEYS),
+        ("NEW", cluster.datacenters["dc-a"]["s3"], cluster.admin),
+    ):
+        settings = {
+            "TYPE": "s3",
+            "PROVIDER": "Other",
+            "ENDPOINT": endpoint,
+            "ACCESS_KEY_ID": keys[0],
+            "SECRET_ACCESS_KEY": keys[1],
+        }
         env |= {f"RCLONE_CONFIG_{name}_{setting}": value for setting, value in settings.items()}
     started = time.monotonic()
-    subprocess.run([rclone, "copy", f"old:{bucket}", f"new:{copy}", "--transfers", "32", "--checkers", "32"], env=env, check=True, timeout=1500)
+    subprocess.run(
+        [rclone, "copy", f"old:{bucket}", f"new:{copy}", "--transfers", "32", "--checkers", "32"],
+        env=env,
+        check=True,
+        timeout=1500,
+    )
     of_rclone, name = time.monotonic() - started, fresh_name()
     started = time.monotonic()
     start(cluster, minio, name, bucket)
@@ -338,11 +425,20 @@ def move(cluster, store, bucket):
     objects = {f"d/{number:05}": f"{number}".encode() * 50 for number in range(OBJECTS)}
     objects["sp ace+ü%41"], objects["large"] = b"x", os.urandom(20 * MIB)
     put_all(source, bucket, objects)
-    upload = source.create_multipart_upload(Bucket=bucket, Key="parts", ContentType="text/x", Metadata={"foo": "bar"})["UploadId"]
+    upload = source.create_multipart_upload(Bucket=bucket, Key="parts", ContentType="text/x", Metadata={"foo": "bar"})[
+        "UploadId"
+    ]
     parts = []
     for number in (1, 2):
         body = bytes([number]) * 5 * MIB
-        parts.append({"PartNumber": number, "ETag": source.upload_part(Bucket=bucket, Key="parts", UploadId=upload, PartNumber=number, Body=body)["ETag"]})
+        parts.append(
+            {
+                "PartNumber": number,
+                "ETag": source.upload_part(Bucket=bucket, Key="parts", UploadId=upload, PartNumber=number, Body=body)[
+                    "ETag"
+                ],
+            }
+        )
         objects["parts"] = objects.get("parts", b"") + body
     source.complete_multipart_upload(Bucket=bucket, Key="parts", UploadId=upload, MultipartUpload={"Parts": parts})
     name = fresh_name()
@@ -363,12 +459,31 @@ def move(cluster, store, bucket):
 
 def test_a_bucket_of_seaweedfs_moves(cluster, tmp_path):
     port = free_ports()
-    identity = {"name": "admin", "credentials": [{"accessKey": KEYS[0], "secretKey": KEYS[1]}], "actions": ["Admin", "Read", "Write", "List", "Tagging"]}
+    identity = {
+        "name": "admin",
+        "credentials": [{"accessKey": KEYS[0], "secretKey": KEYS[1]}],
+        "actions": ["Admin", "Read", "Write", "List", "Tagging"],
+    }
     (tmp_path / "s3.json").write_text(json.dumps({"identities": [identity]}))
     (tmp_path / "data").mkdir()
-    words = [program("weed"), "server", f"-dir={tmp_path / 'data'}", "-ip=127.0.0.1", f"-master.port={port}", f"-volume.port={port + 1}", "-filer",
-             f"-filer.port={port + 2}", "-s3", f"-s3.port={port + 3}", "-s3.port.iceberg=0", f"-s3.config={tmp_path / 's3.json'}",
-             f"-master.port.grpc={port + 100}", f"-volume.port.grpc={port + 101}", f"-filer.port.grpc={port + 102}", f"-s3.port.grpc={port + 103}"]
+    words = [
+        program("weed"),
+        "server",
+        f"-dir={tmp_path / 'data'}",
+        "-ip=127.0.0.1",
+        f"-master.port={port}",
+        f"-volume.port={port + 1}",
+        "-filer",
+        f"-filer.port={port + 2}",
+        "-s3",
+        f"-s3.port={port + 3}",
+        "-s3.port.iceberg=0",
+        f"-s3.config={tmp_path / 's3.json'}",
+        f"-master.port.grpc={port + 100}",
+        f"-volume.port.grpc={port + 101}",
+        f"-filer.port.grpc={port + 102}",
+        f"-s3.port.grpc={port + 103}",
+    ]
     store = Store(words, f"http://127.0.0.1:{port + 3}", tmp_path)
     try:
         store.wait()
@@ -389,7 +504,7 @@ db_engine = "sqlite"
 replication_factor = 1
 rpc_bind_addr = "127.0.0.1:{port}"
 rpc_public_addr = "127.0.0.1:{port}"
-rpc_secret = "{'01' * 32}"
+rpc_secret = "{"01" * 32}"
 [s3_api]
 s3_region = "us-east-1"
 api_bind_addr = "127.0.0.1:{port + 1}"

@@ -18,6 +18,7 @@ def filled(s3):
                 s3.put_object(Bucket=name, Key=key, Body=b"x")
             made[keys] = name
         return made[keys]
+
     return fill
 
 
@@ -38,14 +39,22 @@ def test_times_have_a_resolution_of_seconds(raw, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k")
     upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
     s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"x")
-    for path, name in ((f"/{bucket}", "LastModified"), (f"/{bucket}?list-type=2", "LastModified"), (f"/{bucket}?versions", "LastModified"),
-                       (f"/{bucket}?uploads", "Initiated"), (f"/{bucket}/k?uploadId={upload}", "LastModified"), ("/", "CreationDate")):
+    for path, name in (
+        (f"/{bucket}", "LastModified"),
+        (f"/{bucket}?list-type=2", "LastModified"),
+        (f"/{bucket}?versions", "LastModified"),
+        (f"/{bucket}?uploads", "Initiated"),
+        (f"/{bucket}/k?uploadId={upload}", "LastModified"),
+        ("/", "CreationDate"),
+    ):
         assert raw("GET", path).text(name).endswith(".000Z"), path
 
 
 def test_an_empty_bucket(listed, bucket):
     answer = listed(Bucket=bucket)
-    assert keys(answer) == [] and answer["IsTruncated"] is False and answer["Name"] == bucket and answer["MaxKeys"] == 1000
+    assert (
+        keys(answer) == [] and answer["IsTruncated"] is False and answer["Name"] == bucket and answer["MaxKeys"] == 1000
+    )
 
 
 def test_keys_are_in_byte_order(listed, filled):
@@ -53,19 +62,22 @@ def test_keys_are_in_byte_order(listed, filled):
     assert keys(listed(Bucket=filled(*names))) == sorted(names, key=str.encode)
 
 
-@pytest.mark.parametrize("prefix, delimiter, wanted, common", [
-    ("", "/", ["asdf"], ["boo/", "cquux/"]),
-    ("boo/", "/", ["boo/bar"], ["boo/baz/"]),
-    ("boo", "/", [], ["boo/"]),
-    ("boo/b", "", ["boo/bar", "boo/baz/xyzzy"], []),
-    ("", "z/", ["asdf", "boo/bar", "cquux/bla", "cquux/thud"], ["boo/baz/"]),
-    ("", "uu", ["asdf", "boo/bar", "boo/baz/xyzzy"], ["cquu"]),
-    ("", "none", sorted(KEYS), []),
-    ("", "\n", sorted(KEYS), []),
-    ("\x0a", "/", [], []),
-    ("nothing", "/", [], []),
-    ("asdf", "/", ["asdf"], []),
-])
+@pytest.mark.parametrize(
+    "prefix, delimiter, wanted, common",
+    [
+        ("", "/", ["asdf"], ["boo/", "cquux/"]),
+        ("boo/", "/", ["boo/bar"], ["boo/baz/"]),
+        ("boo", "/", [], ["boo/"]),
+        ("boo/b", "", ["boo/bar", "boo/baz/xyzzy"], []),
+        ("", "z/", ["asdf", "boo/bar", "cquux/bla", "cquux/thud"], ["boo/baz/"]),
+        ("", "uu", ["asdf", "boo/bar", "boo/baz/xyzzy"], ["cquu"]),
+        ("", "none", sorted(KEYS), []),
+        ("", "\n", sorted(KEYS), []),
+        ("\x0a", "/", [], []),
+        ("nothing", "/", [], []),
+        ("asdf", "/", ["asdf"], []),
+    ],
+)
 def test_prefixes_and_delimiters(listed, filled, prefix, delimiter, wanted, common):
     answer = listed(Bucket=filled(*KEYS), Prefix=prefix, Delimiter=delimiter)
     assert (keys(answer), prefixes(answer)) == (wanted, common)
@@ -112,12 +124,17 @@ def test_a_page_has_at_most_a_thousand_keys(listed, filled):
 
 def test_more_than_a_thousand_keys(s3, bucket):
     import concurrent.futures
+
     names = [f"{n:04}" for n in range(1005)]
     with concurrent.futures.ThreadPoolExecutor(16) as pool:
         list(pool.map(lambda key: s3.put_object(Bucket=bucket, Key=key), names))
     first = s3.list_objects_v2(Bucket=bucket)
     assert len(first["Contents"]) == first["KeyCount"] == 1000 and first["IsTruncated"]
-    seen = [entry["Key"] for page in s3.get_paginator("list_objects_v2").paginate(Bucket=bucket, PaginationConfig={"PageSize": 300}) for entry in page["Contents"]]
+    seen = [
+        entry["Key"]
+        for page in s3.get_paginator("list_objects_v2").paginate(Bucket=bucket, PaginationConfig={"PageSize": 300})
+        for entry in page["Contents"]
+    ]
     assert seen == names
 
 
@@ -179,14 +196,18 @@ class TestV2:
     def test_a_token_takes_precedence_over_start_after(self, s3, filled):
         name = filled(*KEYS)
         first = s3.list_objects_v2(Bucket=name, MaxKeys=1, StartAfter="asdf")
-        second = s3.list_objects_v2(Bucket=name, MaxKeys=1, StartAfter="asdf", ContinuationToken=first["NextContinuationToken"])
+        second = s3.list_objects_v2(
+            Bucket=name, MaxKeys=1, StartAfter="asdf", ContinuationToken=first["NextContinuationToken"]
+        )
         assert keys(second) == ["boo/baz/xyzzy"]
 
     def test_common_prefixes_count_towards_the_page(self, s3, filled):
         name = filled(*KEYS)
         first = s3.list_objects_v2(Bucket=name, Delimiter="/", MaxKeys=2)
         assert (keys(first), prefixes(first), first["KeyCount"]) == (["asdf"], ["boo/"], 2)
-        second = s3.list_objects_v2(Bucket=name, Delimiter="/", MaxKeys=2, ContinuationToken=first["NextContinuationToken"])
+        second = s3.list_objects_v2(
+            Bucket=name, Delimiter="/", MaxKeys=2, ContinuationToken=first["NextContinuationToken"]
+        )
         assert (keys(second), prefixes(second), second["IsTruncated"]) == ([], ["cquux/"], False)
 
     def test_owners_on_request(self, s3, filled):
@@ -211,7 +232,11 @@ class TestEncoding:
         for form in ("", "list-type=2&"):
             answer = raw("GET", f"/{name}?{form}encoding-type=url&prefix=a%20b%2F")
             text = answer.body.decode()
-            assert "<EncodingType>url</EncodingType>" in text and "<Key>a+b/c%2Bd</Key>" in text and "<Key>a+b/%25</Key>" in text
+            assert (
+                "<EncodingType>url</EncodingType>" in text
+                and "<Key>a+b/c%2Bd</Key>" in text
+                and "<Key>a+b/%25</Key>" in text
+            )
             assert "<Prefix>a+b/</Prefix>" in text
             answer = raw("GET", f"/{name}?{form}encoding-type=url&delimiter=%2F")
             assert "<Prefix>%C3%BC/</Prefix>" in answer.body.decode()
@@ -228,6 +253,7 @@ class TestEncoding:
 
 def keys_of(answer):
     import xml.etree.ElementTree as ElementTree
+
     return [element.text for element in ElementTree.fromstring(answer.body).iter() if element.tag.endswith("}Key")]
 
 

@@ -21,7 +21,9 @@ def configuration(mode="GOVERNANCE", enabled="Enabled", **period):
 
 class TestConfiguration:
     def test_a_locked_bucket_is_versioned(self, s3, locked):
-        assert s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"] == {"ObjectLockEnabled": "Enabled"}
+        assert s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"] == {
+            "ObjectLockEnabled": "Enabled"
+        }
         assert s3.get_bucket_versioning(Bucket=locked)["Status"] == "Enabled"
         with refused(409, "InvalidBucketState"):
             s3.put_bucket_versioning(Bucket=locked, VersioningConfiguration={"Status": "Suspended"})
@@ -33,11 +35,19 @@ class TestConfiguration:
         s3.put_object_lock_configuration(Bucket=locked, ObjectLockConfiguration=wanted)
         assert s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"] == wanted
 
-    @pytest.mark.parametrize("wanted, status_code, code", [
-        (configuration(Days=0), 400, "InvalidArgument"), (configuration(Years=-1), 400, "InvalidArgument"),
-        (configuration(Days=1, Years=1), 400, "MalformedXML"), (configuration(mode="governance", Days=1), 400, "MalformedXML"), (configuration(mode="other", Days=1), 400, "MalformedXML"),
-        (configuration(enabled="Disabled", Days=1), 400, "MalformedXML"), (configuration(), 400, "MalformedXML"), (configuration(Days=36501), 400, "InvalidArgument"),
-    ])
+    @pytest.mark.parametrize(
+        "wanted, status_code, code",
+        [
+            (configuration(Days=0), 400, "InvalidArgument"),
+            (configuration(Years=-1), 400, "InvalidArgument"),
+            (configuration(Days=1, Years=1), 400, "MalformedXML"),
+            (configuration(mode="governance", Days=1), 400, "MalformedXML"),
+            (configuration(mode="other", Days=1), 400, "MalformedXML"),
+            (configuration(enabled="Disabled", Days=1), 400, "MalformedXML"),
+            (configuration(), 400, "MalformedXML"),
+            (configuration(Days=36501), 400, "InvalidArgument"),
+        ],
+    )
     def test_invalid_configurations_are_refused(self, s3, locked, wanted, status_code, code):
         with refused(status_code, code):
             s3.put_object_lock_configuration(Bucket=locked, ObjectLockConfiguration=wanted)
@@ -48,13 +58,18 @@ class TestConfiguration:
 
     def test_a_versioned_bucket_can_enable_object_lock_later(self, s3, versioned):
         s3.put_object_lock_configuration(Bucket=versioned, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
-        assert s3.get_object_lock_configuration(Bucket=versioned)["ObjectLockConfiguration"]["ObjectLockEnabled"] == "Enabled"
+        assert (
+            s3.get_object_lock_configuration(Bucket=versioned)["ObjectLockConfiguration"]["ObjectLockEnabled"]
+            == "Enabled"
+        )
 
     def test_the_default_retention_applies_to_new_objects(self, s3, locked):
         s3.put_object_lock_configuration(Bucket=locked, ObjectLockConfiguration=configuration("COMPLIANCE", Days=1))
         version = put(s3, locked)
         head = s3.head_object(Bucket=locked, Key="k")
-        assert head["ObjectLockMode"] == "COMPLIANCE" and abs(head["ObjectLockRetainUntilDate"] - later(days=1)) < datetime.timedelta(minutes=2)
+        assert head["ObjectLockMode"] == "COMPLIANCE" and abs(
+            head["ObjectLockRetainUntilDate"] - later(days=1)
+        ) < datetime.timedelta(minutes=2)
         with refused(403, "AccessDenied"):
             s3.delete_object(Bucket=locked, Key="k", VersionId=version)
 
@@ -76,7 +91,9 @@ class TestRetention:
 
     def test_governance_is_bypassed(self, s3, locked):
         version = put(s3, locked, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1))
-        assert status(s3.delete_object(Bucket=locked, Key="k", VersionId=version, BypassGovernanceRetention=True)) == 204
+        assert (
+            status(s3.delete_object(Bucket=locked, Key="k", VersionId=version, BypassGovernanceRetention=True)) == 204
+        )
 
     def test_compliance_cannot_be_bypassed(self, s3, locked):
         version = put(s3, locked, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=later(hours=1))
@@ -85,18 +102,37 @@ class TestRetention:
 
     def test_a_bypass_requires_its_own_right(self, s3, bob, locked):
         import json
+
         version = put(s3, locked, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1))
-        document = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": {"AWS": "bob"}, "Action": ["s3:DeleteObjectVersion", "s3:DeleteObject"], "Resource": f"arn:aws:s3:::{locked}/*"}]}
+        document = {
+            "Version": "2012-10-17",
+            "Statement": [
+                {
+                    "Effect": "Allow",
+                    "Principal": {"AWS": "bob"},
+                    "Action": ["s3:DeleteObjectVersion", "s3:DeleteObject"],
+                    "Resource": f"arn:aws:s3:::{locked}/*",
+                }
+            ],
+        }
         s3.put_bucket_policy(Bucket=locked, Policy=json.dumps(document))
         with refused(403, "AccessDenied"):
             bob.delete_object(Bucket=locked, Key="k", VersionId=version, BypassGovernanceRetention=True)
 
     def test_a_retention_can_always_be_extended(self, s3, locked):
         put(s3, locked, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=later(hours=1))
-        s3.put_object_retention(Bucket=locked, Key="k", Retention={"Mode": "COMPLIANCE", "RetainUntilDate": later(hours=2)})
+        s3.put_object_retention(
+            Bucket=locked, Key="k", Retention={"Mode": "COMPLIANCE", "RetainUntilDate": later(hours=2)}
+        )
 
-    @pytest.mark.parametrize("mode, changed", [("COMPLIANCE", {"Mode": "COMPLIANCE", "RetainUntilDate": later(minutes=30)}), ("COMPLIANCE", {"Mode": "GOVERNANCE", "RetainUntilDate": later(hours=2)}),
-                                               ("GOVERNANCE", {"Mode": "GOVERNANCE", "RetainUntilDate": later(minutes=30)})])
+    @pytest.mark.parametrize(
+        "mode, changed",
+        [
+            ("COMPLIANCE", {"Mode": "COMPLIANCE", "RetainUntilDate": later(minutes=30)}),
+            ("COMPLIANCE", {"Mode": "GOVERNANCE", "RetainUntilDate": later(hours=2)}),
+            ("GOVERNANCE", {"Mode": "GOVERNANCE", "RetainUntilDate": later(minutes=30)}),
+        ],
+    )
     def test_a_retention_is_not_shortened(self, s3, locked, mode, changed):
         put(s3, locked, ObjectLockMode=mode, ObjectLockRetainUntilDate=later(hours=1))
         with refused(403, "AccessDenied"):
@@ -111,7 +147,9 @@ class TestRetention:
 
     def test_retention_applies_to_one_version(self, s3, locked):
         first, second = put(s3, locked), put(s3, locked)
-        s3.put_object_retention(Bucket=locked, Key="k", VersionId=first, Retention={"Mode": "GOVERNANCE", "RetainUntilDate": later(hours=1)})
+        s3.put_object_retention(
+            Bucket=locked, Key="k", VersionId=first, Retention={"Mode": "GOVERNANCE", "RetainUntilDate": later(hours=1)}
+        )
         with refused(404, "NoSuchObjectLockConfiguration"):
             s3.get_object_retention(Bucket=locked, Key="k")
         with refused(403, "AccessDenied"):
@@ -130,30 +168,63 @@ class TestRetention:
     def test_delete_objects_respects_retention(self, s3, locked):
         kept = put(s3, locked, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1))
         free = put(s3, locked)
-        answer = s3.delete_objects(Bucket=locked, Delete={"Objects": [{"Key": "k", "VersionId": version} for version in (kept, free)]})
+        answer = s3.delete_objects(
+            Bucket=locked, Delete={"Objects": [{"Key": "k", "VersionId": version} for version in (kept, free)]}
+        )
         assert [entry["VersionId"] for entry in answer["Deleted"]] == [free]
         assert [(entry["VersionId"], entry["Code"]) for entry in answer["Errors"]] == [(kept, "AccessDenied")]
-        answer = s3.delete_objects(Bucket=locked, Delete={"Objects": [{"Key": "k", "VersionId": kept}]}, BypassGovernanceRetention=True)
+        answer = s3.delete_objects(
+            Bucket=locked, Delete={"Objects": [{"Key": "k", "VersionId": kept}]}, BypassGovernanceRetention=True
+        )
         assert "Errors" not in answer
 
-    @pytest.mark.parametrize("document, code", [
-        (b"<Retention><Mode>governance</Mode><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>", "MalformedXML"),
-        (b"<Retention><Mode>OTHER</Mode><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>", "MalformedXML"),
-        (b"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>tomorrow</RetainUntilDate></Retention>", "MalformedXML"),
-        (b"<Retention><Mode>GOVERNANCE</Mode></Retention>", "MalformedXML"),
-        (b"<Retention><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>", "MalformedXML"),
-        (b"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>2000-01-01T00:00:00Z</RetainUntilDate></Retention>", "InvalidArgument"),
-    ])
+    @pytest.mark.parametrize(
+        "document, code",
+        [
+            (
+                b"<Retention><Mode>governance</Mode><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>",
+                "MalformedXML",
+            ),
+            (
+                b"<Retention><Mode>OTHER</Mode><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>",
+                "MalformedXML",
+            ),
+            (
+                b"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>tomorrow</RetainUntilDate></Retention>",
+                "MalformedXML",
+            ),
+            (b"<Retention><Mode>GOVERNANCE</Mode></Retention>", "MalformedXML"),
+            (b"<Retention><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>", "MalformedXML"),
+            (
+                b"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>2000-01-01T00:00:00Z</RetainUntilDate></Retention>",
+                "InvalidArgument",
+            ),
+        ],
+    )
     def test_invalid_retentions_are_refused(self, raw, s3, locked, document, code):
         import base64
         import hashlib
+
         put(s3, locked)
-        answer = raw("PUT", f"/{locked}/k?retention", {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()}, document)
+        answer = raw(
+            "PUT",
+            f"/{locked}/k?retention",
+            {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()},
+            document,
+        )
         assert (answer.status, answer.code) == (400, code)
 
-    @pytest.mark.parametrize("more", [{"x-amz-object-lock-mode": "GOVERNANCE"}, {"x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z"},
-        {"x-amz-object-lock-mode": "OTHER", "x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z"}, {"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": "2000-01-01T00:00:00Z"},
-        {"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": "tomorrow"}, {"x-amz-object-lock-legal-hold": "MAYBE"}])
+    @pytest.mark.parametrize(
+        "more",
+        [
+            {"x-amz-object-lock-mode": "GOVERNANCE"},
+            {"x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z"},
+            {"x-amz-object-lock-mode": "OTHER", "x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z"},
+            {"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": "2000-01-01T00:00:00Z"},
+            {"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": "tomorrow"},
+            {"x-amz-object-lock-legal-hold": "MAYBE"},
+        ],
+    )
     def test_invalid_retention_headers_are_refused(self, raw, locked, more):
         answer = raw("PUT", f"/{locked}/k", more, b"x")
         assert (answer.status, answer.code) == (400, "InvalidArgument")
@@ -161,16 +232,28 @@ class TestRetention:
     def test_retention_requires_object_lock(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
         with refused(400, "InvalidRequest"):
-            s3.put_object_retention(Bucket=bucket, Key="k", Retention={"Mode": "GOVERNANCE", "RetainUntilDate": later(hours=1)})
+            s3.put_object_retention(
+                Bucket=bucket, Key="k", Retention={"Mode": "GOVERNANCE", "RetainUntilDate": later(hours=1)}
+            )
         with refused(400, "InvalidRequest"):
             s3.get_object_retention(Bucket=bucket, Key="k")
         with refused(400, "InvalidRequest"):
-            s3.put_object(Bucket=bucket, Key="k", Body=b"x", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1))
+            s3.put_object(
+                Bucket=bucket, Key="k", Body=b"x", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1)
+            )
 
     def test_retention_of_a_multipart_object(self, s3, locked):
-        upload = s3.create_multipart_upload(Bucket=locked, Key="k", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1), ObjectLockLegalHoldStatus="ON")["UploadId"]
+        upload = s3.create_multipart_upload(
+            Bucket=locked,
+            Key="k",
+            ObjectLockMode="GOVERNANCE",
+            ObjectLockRetainUntilDate=later(hours=1),
+            ObjectLockLegalHoldStatus="ON",
+        )["UploadId"]
         etag = s3.upload_part(Bucket=locked, Key="k", UploadId=upload, PartNumber=1, Body=b"x")["ETag"]
-        s3.complete_multipart_upload(Bucket=locked, Key="k", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+        s3.complete_multipart_upload(
+            Bucket=locked, Key="k", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]}
+        )
         head = s3.head_object(Bucket=locked, Key="k")
         assert (head["ObjectLockMode"], head["ObjectLockLegalHoldStatus"]) == ("GOVERNANCE", "ON")
 
@@ -185,7 +268,10 @@ class TestRetention:
 class TestDigests:
     """Locked objects can't be corrected later, so uploads need a checksum."""
 
-    LOCKS = [{"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z"}, {"x-amz-object-lock-legal-hold": "ON"}]
+    LOCKS = [
+        {"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z"},
+        {"x-amz-object-lock-legal-hold": "ON"},
+    ]
 
     @pytest.mark.parametrize("more", LOCKS)
     def test_locked_objects_require_a_digest(self, raw, locked, more):
@@ -220,9 +306,15 @@ class TestLegalHold:
     def test_an_unknown_status_is_refused(self, raw, s3, locked):
         import base64
         import hashlib
+
         put(s3, locked)
         document = b"<LegalHold><Status>on</Status></LegalHold>"
-        answer = raw("PUT", f"/{locked}/k?legal-hold", {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()}, document)
+        answer = raw(
+            "PUT",
+            f"/{locked}/k?legal-hold",
+            {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()},
+            document,
+        )
         assert (answer.status, answer.code) == (400, "MalformedXML")
 
     def test_legal_hold_requires_object_lock(self, s3, bucket):

@@ -36,7 +36,9 @@ def promtool(*words, cwd=MONITORING):
 
 
 def panels():
-    return [panel for panel in json.loads((MONITORING / "dashboard.json").read_text())["panels"] if panel["type"] != "row"]
+    return [
+        panel for panel in json.loads((MONITORING / "dashboard.json").read_text())["panels"] if panel["type"] != "row"
+    ]
 
 
 def expressions():
@@ -84,7 +86,10 @@ class Separate:
     def cli(self, *words):
         """Repeats the command until it succeeds: a new cluster does not know the release of all datacenters yet."""
         line = [self.program, *words, "--ready-file", str(self.directory / "ready.json")]
-        self.wait(" ".join(words) + " succeeds", lambda: subprocess.run(line, capture_output=True, timeout=120).returncode == 0)
+        self.wait(
+            " ".join(words) + " succeeds",
+            lambda: subprocess.run(line, capture_output=True, timeout=120).returncode == 0,
+        )
 
     def scrape(self):
         """What Prometheus would store now: each series with the labels of its target, and its value."""
@@ -138,7 +143,10 @@ def separate(tmp_path_factory):
     """dc-b gets a small tmpfs as its disk, if this machine allows mounting one."""
     disk = tmp_path_factory.mktemp("disk")
     with contextlib.ExitStack() as stack:
-        has_disk = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", disk], capture_output=True).returncode == 0
+        has_disk = (
+            subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", disk], capture_output=True).returncode
+            == 0
+        )
         if has_disk:
             stack.callback(subprocess.run, ["umount", "--lazy", disk])
         cluster = Separate(tmp_path_factory.mktemp("monitoring") / "cluster", {"dc-b": disk} if has_disk else {})
@@ -171,7 +179,9 @@ def evaluate(tmp_path, series, expressions):
     test = {
         "input_series": [{"series": name, "values": f"{value}+0x60"} for name, value in series.items()],
         "interval": "1m",
-        "promql_expr_test": [{"expr": query, "eval_time": "1h", "exp_samples": samples} for query, samples in expressions],
+        "promql_expr_test": [
+            {"expr": query, "eval_time": "1h", "exp_samples": samples} for query, samples in expressions
+        ],
     }
     rules = {"rule_files": [str(MONITORING / "alerts.yml")], "evaluation_interval": "1m", "tests": [test]}
     path = tmp_path / "recorded.json"  # JSON is YAML
@@ -220,7 +230,9 @@ def test_every_panel_shows_something(healthy, tmp_path):
 def assert_firing(tmp_path, series, expected):
     """`expected` has the number of alerts of each name. Lag alerts are ignored: they depend on the machine's speed."""
     samples = [{"labels": f'{{alertname="{name}"}}', "value": count} for name, count in expected.items()]
-    firing = 'count by (alertname) (ALERTS{alertstate="firing",alertname!~"MeridianReplicationBehind|MeridianWritesAtRisk"})'
+    firing = (
+        'count by (alertname) (ALERTS{alertstate="firing",alertname!~"MeridianReplicationBehind|MeridianWritesAtRisk"})'
+    )
     evaluate(tmp_path, series, [(firing, samples)])
 
 
@@ -262,4 +274,6 @@ def test_a_stopped_datacenter_raises_alerts(separate, healthy, tmp_path):
         return all('meridian_replication_link_up{source="dc-c"} 0' in text for text in metrics)
 
     separate.wait("the others notice that dc-c is gone", is_noticed)
-    assert_firing(tmp_path, separate.scrape(), {"MeridianDatacenterDown": 1, "MeridianNodeDown": 1, "MeridianLinkDown": 2})
+    assert_firing(
+        tmp_path, separate.scrape(), {"MeridianDatacenterDown": 1, "MeridianNodeDown": 1, "MeridianLinkDown": 2}
+    )

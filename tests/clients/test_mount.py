@@ -266,8 +266,14 @@ def test_fio_finds_what_it_wrote_in_random_order(disk, elsewhere):
 def test_the_speed_of_a_large_file_beside_rclone(cluster, bucket, tmp_path):
     """rclone and the mount take turns at writing and reading 1 GiB. Each mount begins with an empty cache."""
     keys = KEYS["ann"]
-    remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": cluster.datacenters["dc-a"]["s3"], "REGION": "dc-a",
-              "ACCESS_KEY_ID": keys[0], "SECRET_ACCESS_KEY": keys[1]}
+    remote = {
+        "TYPE": "s3",
+        "PROVIDER": "Other",
+        "ENDPOINT": cluster.datacenters["dc-a"]["s3"],
+        "REGION": "dc-a",
+        "ACCESS_KEY_ID": keys[0],
+        "SECRET_ACCESS_KEY": keys[1],
+    }
     env = {"RCLONE_CONFIG": "/nonexistent", **{f"RCLONE_CONFIG_M_{name}": value for name, value in remote.items()}}
     source, target = tmp_path / "source", tmp_path / "target"
     source.write_bytes(os.urandom(GIB))

@@ -27,7 +27,9 @@ class Upload:
         return answer
 
     def complete(self, parts=None, **more):
-        return self.s3.complete_multipart_upload(**self.named, MultipartUpload={"Parts": self.parts if parts is None else parts}, **more)
+        return self.s3.complete_multipart_upload(
+            **self.named, MultipartUpload={"Parts": self.parts if parts is None else parts}, **more
+        )
 
 
 def etag_of(*parts):
@@ -40,10 +42,17 @@ def test_parts_become_one_object(s3, bucket):
     for number, part in enumerate(data, 1):
         assert upload.part(number, part)["ETag"] == f'"{hashlib.md5(part).hexdigest()}"'
     answer = upload.complete()
-    assert (answer["ETag"], answer["Bucket"], answer["Key"]) == (etag_of(*data), bucket, "k") and answer["Location"].endswith(f"/{bucket}/k")
+    assert (answer["ETag"], answer["Bucket"], answer["Key"]) == (etag_of(*data), bucket, "k") and answer[
+        "Location"
+    ].endswith(f"/{bucket}/k")
     got = s3.get_object(Bucket=bucket, Key="k")
     assert body(got) == b"".join(data) and got["ETag"] == etag_of(*data)
-    assert (got["ContentType"], got["Metadata"], got["TagCount"], got["CacheControl"]) == ("text/x", {"a": "b"}, 1, "no-cache")
+    assert (got["ContentType"], got["Metadata"], got["TagCount"], got["CacheControl"]) == (
+        "text/x",
+        {"a": "b"},
+        1,
+        "no-cache",
+    )
     assert s3.list_objects_v2(Bucket=bucket)["Contents"][0]["ETag"] == etag_of(*data)
     assert body(s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={PART - 2}-{PART + 1}")) == b"aabb"
 
@@ -76,7 +85,11 @@ def test_only_the_last_part_may_be_small(upload):
 def test_complete_without_parts_is_refused(raw, upload):
     with refused(400, "MalformedXML"):
         upload.complete([])
-    answer = raw("POST", f"/{upload.named['Bucket']}/k?uploadId={upload.id}", body=b"<CompleteMultipartUpload></CompleteMultipartUpload>")
+    answer = raw(
+        "POST",
+        f"/{upload.named['Bucket']}/k?uploadId={upload.id}",
+        body=b"<CompleteMultipartUpload></CompleteMultipartUpload>",
+    )
     assert (answer.status, answer.code) == (400, "MalformedXML")
 
 
@@ -177,7 +190,12 @@ def test_anonymous_clients_create_no_uploads(s3, nobody, bucket):
 def test_an_aborted_upload_is_gone(s3, bucket, upload):
     upload.part(1, b"x")
     assert status(s3.abort_multipart_upload(**upload.named)) == 204
-    for operation in (lambda: upload.part(2, b"y"), upload.complete, lambda: s3.list_parts(**upload.named), lambda: s3.abort_multipart_upload(**upload.named)):
+    for operation in (
+        lambda: upload.part(2, b"y"),
+        upload.complete,
+        lambda: s3.list_parts(**upload.named),
+        lambda: s3.abort_multipart_upload(**upload.named),
+    ):
         with refused(404, "NoSuchUpload"):
             operation()
     assert "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
@@ -221,7 +239,12 @@ def parted(s3):
 class TestReads:
     def test_a_part_is_read_by_its_number(self, s3, parted):
         first = s3.get_object(Bucket=parted, Key="k", PartNumber=1)
-        assert (status(first), first["ContentLength"], first["PartsCount"], first["ContentRange"]) == (206, PART, 2, f"bytes 0-{PART - 1}/{PART + 4}")
+        assert (status(first), first["ContentLength"], first["PartsCount"], first["ContentRange"]) == (
+            206,
+            PART,
+            2,
+            f"bytes 0-{PART - 1}/{PART + 4}",
+        )
         second = s3.get_object(Bucket=parted, Key="k", PartNumber=2)
         assert body(second) == b"tail" and second["ContentRange"] == f"bytes {PART}-{PART + 3}/{PART + 4}"
         head = s3.head_object(Bucket=parted, Key="k", PartNumber=2)
@@ -251,15 +274,21 @@ class TestReads:
     def test_object_attributes(self, s3, parted):
         wanted = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"]
         answer = s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=wanted)
-        assert answer["ObjectSize"] == PART + 4 and answer["StorageClass"] == "STANDARD" and answer["ETag"].endswith("-2")
+        assert (
+            answer["ObjectSize"] == PART + 4 and answer["StorageClass"] == "STANDARD" and answer["ETag"].endswith("-2")
+        )
         assert answer["Checksum"]["ChecksumType"] == "COMPOSITE" and "-" not in answer["Checksum"]["ChecksumCRC32C"]
         parts = answer["ObjectParts"]
         assert parts["TotalPartsCount"] == 2 and [part["Size"] for part in parts["Parts"]] == [PART, 4]
-        page = s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=["ObjectParts"], MaxParts=1)["ObjectParts"]
+        page = s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=["ObjectParts"], MaxParts=1)[
+            "ObjectParts"
+        ]
         assert page["IsTruncated"] and page["NextPartNumberMarker"] == 1 and page["MaxParts"] == 1
         with refused(400, "InvalidArgument"):
             s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=["ObjectParts"], PartNumberMarker=-1)
-        page = s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=["ObjectParts"], PartNumberMarker=1)["ObjectParts"]
+        page = s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=["ObjectParts"], PartNumberMarker=1)[
+            "ObjectParts"
+        ]
         assert [part["PartNumber"] for part in page["Parts"]] == [2] and not page["IsTruncated"]
 
     def test_part_checksums_are_returned_for_composite_checksums(self, s3, bucket):
@@ -277,7 +306,9 @@ class TestReads:
     def test_only_requested_attributes_are_returned(self, s3, parted):
         answer = s3.get_object_attributes(Bucket=parted, Key="plain", ObjectAttributes=["ObjectSize"])
         assert answer["ObjectSize"] == 5 and not {"ETag", "Checksum", "ObjectParts", "StorageClass"} & set(answer)
-        assert "ObjectParts" not in s3.get_object_attributes(Bucket=parted, Key="plain", ObjectAttributes=["ObjectParts"])
+        assert "ObjectParts" not in s3.get_object_attributes(
+            Bucket=parted, Key="plain", ObjectAttributes=["ObjectParts"]
+        )
 
     def test_attributes_must_be_named(self, raw, parted):
         assert raw("GET", f"/{parted}/k?attributes").status == 400
@@ -294,9 +325,17 @@ class TestCopiedParts:
         data = bytes(range(256)) * (PART // 256)
         s3.put_object(Bucket=bucket, Key="source", Body=data)
         first = s3.upload_part_copy(**upload.named, PartNumber=1, CopySource=f"{bucket}/source")
-        second = s3.upload_part_copy(**upload.named, PartNumber=2, CopySource={"Bucket": bucket, "Key": "source"}, CopySourceRange="bytes=10-19")
-        parts = [{"PartNumber": number, "ETag": answer["CopyPartResult"]["ETag"]} for number, answer in ((1, first), (2, second))]
-        assert parts[1]["ETag"] == f'"{hashlib.md5(data[10:20]).hexdigest()}"' and "LastModified" in second["CopyPartResult"]
+        second = s3.upload_part_copy(
+            **upload.named, PartNumber=2, CopySource={"Bucket": bucket, "Key": "source"}, CopySourceRange="bytes=10-19"
+        )
+        parts = [
+            {"PartNumber": number, "ETag": answer["CopyPartResult"]["ETag"]}
+            for number, answer in ((1, first), (2, second))
+        ]
+        assert (
+            parts[1]["ETag"] == f'"{hashlib.md5(data[10:20]).hexdigest()}"'
+            and "LastModified" in second["CopyPartResult"]
+        )
         upload.complete(parts)
         assert body(s3.get_object(Bucket=bucket, Key="k")) == data + data[10:20]
 
@@ -304,7 +343,9 @@ class TestCopiedParts:
         old = s3.put_object(Bucket=versioned, Key="source", Body=b"old")["VersionId"]
         s3.put_object(Bucket=versioned, Key="source", Body=b"new")
         upload = Upload(s3, versioned, "k")
-        answer = s3.upload_part_copy(**upload.named, PartNumber=1, CopySource={"Bucket": versioned, "Key": "source", "VersionId": old})
+        answer = s3.upload_part_copy(
+            **upload.named, PartNumber=1, CopySource={"Bucket": versioned, "Key": "source", "VersionId": old}
+        )
         assert answer["CopySourceVersionId"] == old
         upload.complete([{"PartNumber": 1, "ETag": answer["CopyPartResult"]["ETag"]}])
         assert body(s3.get_object(Bucket=versioned, Key="k")) == b"old"
@@ -314,8 +355,19 @@ class TestCopiedParts:
             s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
             s3.upload_part_copy(**upload.named, PartNumber=number, CopySource={"Bucket": bucket, "Key": key})
 
-    @pytest.mark.parametrize("asked, code", [("bytes=0-100", "InvalidArgument"), ("bytes=5-2", "InvalidArgument"), ("bytes=0-", "InvalidArgument"), ("bytes=-5", "InvalidArgument"),
-        ("0-2", "InvalidArgument"), ("bytes=a-b", "InvalidArgument"), ("bytes=0-1,2-3", "InvalidArgument"), ("bytes=10-12", "InvalidArgument")])
+    @pytest.mark.parametrize(
+        "asked, code",
+        [
+            ("bytes=0-100", "InvalidArgument"),
+            ("bytes=5-2", "InvalidArgument"),
+            ("bytes=0-", "InvalidArgument"),
+            ("bytes=-5", "InvalidArgument"),
+            ("0-2", "InvalidArgument"),
+            ("bytes=a-b", "InvalidArgument"),
+            ("bytes=0-1,2-3", "InvalidArgument"),
+            ("bytes=10-12", "InvalidArgument"),
+        ],
+    )
     def test_invalid_ranges_are_refused(self, s3, bucket, upload, asked, code):
         s3.put_object(Bucket=bucket, Key="source", Body=b"0123456789")
         with pytest.raises(s3.exceptions.ClientError) as caught:
@@ -351,11 +403,19 @@ class TestLists:
             upload.part(number, str(number).encode())
         answer = s3.list_parts(**upload.named)
         assert [part["PartNumber"] for part in answer["Parts"]] == [1, 2, 3, 7] and not answer["IsTruncated"]
-        assert answer["Parts"][0]["Size"] == 1 and answer["Parts"][0]["ETag"] == upload.parts[0]["ETag"] and "LastModified" in answer["Parts"][0]
+        assert (
+            answer["Parts"][0]["Size"] == 1
+            and answer["Parts"][0]["ETag"] == upload.parts[0]["ETag"]
+            and "LastModified" in answer["Parts"][0]
+        )
         assert (answer["PartNumberMarker"], answer["NextPartNumberMarker"]) == (0, 7)
         assert answer["Initiator"]["ID"] == answer["Owner"]["ID"] == "ann" and answer["StorageClass"] == "STANDARD"
         page = s3.list_parts(**upload.named, MaxParts=2)
-        assert [part["PartNumber"] for part in page["Parts"]] == [1, 2] and page["IsTruncated"] and page["NextPartNumberMarker"] == 2
+        assert (
+            [part["PartNumber"] for part in page["Parts"]] == [1, 2]
+            and page["IsTruncated"]
+            and page["NextPartNumberMarker"] == 2
+        )
         page = s3.list_parts(**upload.named, MaxParts=2, PartNumberMarker=2)
         assert [part["PartNumber"] for part in page["Parts"]] == [3, 7] and not page["IsTruncated"]
 
@@ -375,9 +435,16 @@ class TestLists:
         ids = {key: [Upload(s3, bucket, key).id for _ in range(2)] for key in ("a", "b/1", "b/2")}
         answer = s3.list_multipart_uploads(Bucket=bucket)
         assert [entry["Key"] for entry in answer["Uploads"]] == ["a", "a", "b/1", "b/1", "b/2", "b/2"]
-        assert {entry["UploadId"] for entry in answer["Uploads"]} == {upload for each in ids.values() for upload in each}
+        assert {entry["UploadId"] for entry in answer["Uploads"]} == {
+            upload for each in ids.values() for upload in each
+        }
         entry = answer["Uploads"][0]
-        assert entry["Owner"]["ID"] == "ann" and entry["Initiator"]["ID"] == "ann" and entry["StorageClass"] == "STANDARD" and entry["Initiated"]
+        assert (
+            entry["Owner"]["ID"] == "ann"
+            and entry["Initiator"]["ID"] == "ann"
+            and entry["StorageClass"] == "STANDARD"
+            and entry["Initiated"]
+        )
         seen, at = [], {}
         for _ in range(10):
             page = s3.list_multipart_uploads(Bucket=bucket, MaxUploads=1, **at)
@@ -391,7 +458,9 @@ class TestLists:
         for key in ("a", "b/1", "b/2", "c"):
             Upload(s3, bucket, key)
         answer = s3.list_multipart_uploads(Bucket=bucket, Delimiter="/")
-        assert [entry["Key"] for entry in answer["Uploads"]] == ["a", "c"] and answer["CommonPrefixes"] == [{"Prefix": "b/"}]
+        assert [entry["Key"] for entry in answer["Uploads"]] == ["a", "c"] and answer["CommonPrefixes"] == [
+            {"Prefix": "b/"}
+        ]
         answer = s3.list_multipart_uploads(Bucket=bucket, Prefix="b/")
         assert [entry["Key"] for entry in answer["Uploads"]] == ["b/1", "b/2"] and answer["Prefix"] == "b/"
         answer = s3.list_multipart_uploads(Bucket=bucket, KeyMarker="a")
@@ -408,11 +477,19 @@ class TestLists:
         upload = Upload(bob, bucket, "of-bob")
         Upload(s3, bucket, "of-ann")
         uploads = s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
-        assert [(entry["Owner"]["ID"], entry["Initiator"]["ID"]) for entry in uploads] == [("ann", "ann"), ("bob", "bob")]
+        assert [(entry["Owner"]["ID"], entry["Initiator"]["ID"]) for entry in uploads] == [
+            ("ann", "ann"),
+            ("bob", "bob"),
+        ]
         assert s3.list_parts(**upload.named)["Owner"] == {"ID": "bob", "DisplayName": "bob"}
 
     def test_the_abort_date_is_listed(self, s3, bucket):
-        rule = {"ID": "r", "Status": "Enabled", "Filter": {"Prefix": ""}, "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 3}}
+        rule = {
+            "ID": "r",
+            "Status": "Enabled",
+            "Filter": {"Prefix": ""},
+            "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 3},
+        }
         s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
         made = s3.create_multipart_upload(Bucket=bucket, Key="k")
         listed = s3.list_parts(Bucket=bucket, Key="k", UploadId=made["UploadId"])
@@ -424,8 +501,18 @@ class TestLists:
 
 
 class TestChecksums:
-    @pytest.mark.parametrize("algorithm, kind", [("CRC32", "COMPOSITE"), ("CRC32C", "COMPOSITE"), ("SHA1", "COMPOSITE"), ("SHA256", "COMPOSITE"),
-                                                  ("CRC32", "FULL_OBJECT"), ("CRC32C", "FULL_OBJECT"), ("CRC64NVME", "FULL_OBJECT")])
+    @pytest.mark.parametrize(
+        "algorithm, kind",
+        [
+            ("CRC32", "COMPOSITE"),
+            ("CRC32C", "COMPOSITE"),
+            ("SHA1", "COMPOSITE"),
+            ("SHA256", "COMPOSITE"),
+            ("CRC32", "FULL_OBJECT"),
+            ("CRC32C", "FULL_OBJECT"),
+            ("CRC64NVME", "FULL_OBJECT"),
+        ],
+    )
     def test_checksums_of_parts_and_of_the_object(self, s3, bucket, algorithm, kind):
         name = f"Checksum{algorithm}"
         answer = s3.create_multipart_upload(Bucket=bucket, Key="k", ChecksumAlgorithm=algorithm, ChecksumType=kind)
@@ -435,7 +522,9 @@ class TestChecksums:
             sent = s3.upload_part(**named, PartNumber=number, Body=part, ChecksumAlgorithm=algorithm)
             parts.append({"PartNumber": number, "ETag": sent["ETag"], name: sent[name]})
         listed = s3.list_parts(**named)
-        assert (listed["ChecksumAlgorithm"], listed["ChecksumType"]) == (algorithm, kind) and listed["Parts"][0][name] == parts[0][name]
+        assert (listed["ChecksumAlgorithm"], listed["ChecksumType"]) == (algorithm, kind) and listed["Parts"][0][
+            name
+        ] == parts[0][name]
         done = s3.complete_multipart_upload(**named, MultipartUpload={"Parts": parts}, ChecksumType=kind)
         assert done["ChecksumType"] == kind and done[name].endswith("-2") == (kind == "COMPOSITE")
         head = s3.head_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
@@ -444,7 +533,9 @@ class TestChecksums:
             s3.put_object(Bucket=bucket, Key="whole", Body=b"".join(data), ChecksumAlgorithm=algorithm)
             assert s3.head_object(Bucket=bucket, Key="whole", ChecksumMode="ENABLED")[name] == done[name]
 
-    @pytest.mark.parametrize("algorithm, kind", [("SHA1", "FULL_OBJECT"), ("SHA256", "FULL_OBJECT"), ("CRC64NVME", "COMPOSITE")])
+    @pytest.mark.parametrize(
+        "algorithm, kind", [("SHA1", "FULL_OBJECT"), ("SHA256", "FULL_OBJECT"), ("CRC64NVME", "COMPOSITE")]
+    )
     def test_unsupported_checksum_types_are_refused(self, s3, bucket, algorithm, kind):
         with refused(400, "InvalidRequest"):
             s3.create_multipart_upload(Bucket=bucket, Key="k", ChecksumAlgorithm=algorithm, ChecksumType=kind)
@@ -469,7 +560,15 @@ class TestChecksums:
                 upload.complete([{**part, "ChecksumSHA256": base64.b64encode(digest).decode()}])
         upload.complete([{**part, "ChecksumCRC32": crc32}])
 
-    @pytest.mark.parametrize("algorithm, kind, refusal", [("SHA256", "COMPOSITE", True), ("CRC32", "COMPOSITE", True), ("CRC32", "FULL_OBJECT", False), ("CRC64NVME", "FULL_OBJECT", False)])
+    @pytest.mark.parametrize(
+        "algorithm, kind, refusal",
+        [
+            ("SHA256", "COMPOSITE", True),
+            ("CRC32", "COMPOSITE", True),
+            ("CRC32", "FULL_OBJECT", False),
+            ("CRC64NVME", "FULL_OBJECT", False),
+        ],
+    )
     def test_complete_requires_the_checksums_of_its_parts(self, s3, bucket, algorithm, kind, refusal):
         upload = Upload(s3, bucket, "k", ChecksumAlgorithm=algorithm, ChecksumType=kind)
         upload.part(1, b"x", ChecksumAlgorithm=algorithm)
@@ -487,16 +586,33 @@ class TestChecksums:
         document = "<CompleteMultipartUpload><Part>{}</Part></CompleteMultipartUpload>"
         path, false = f"/{bucket}/k?uploadId={upload.id}", "<ChecksumCRC32C>AAAAAA==</ChecksumCRC32C>"
         answer = raw("POST", path, body=document.format(part + false).encode())
-        assert (answer.status, answer.code, answer.text("ArgumentValue")) == (400, "InvalidArgument", "CRC32:y/Q5Jg==;CRC32C:AAAAAA==;")
-        answer = raw("POST", path, {"x-amz-checksum-crc32": "y/Q5Jg==", "x-amz-checksum-crc32c": "AAAAAA=="}, document.format(part).encode())
+        assert (answer.status, answer.code, answer.text("ArgumentValue")) == (
+            400,
+            "InvalidArgument",
+            "CRC32:y/Q5Jg==;CRC32C:AAAAAA==;",
+        )
+        answer = raw(
+            "POST",
+            path,
+            {"x-amz-checksum-crc32": "y/Q5Jg==", "x-amz-checksum-crc32c": "AAAAAA=="},
+            document.format(part).encode(),
+        )
         assert (answer.status, answer.code) == (400, "InvalidRequest")
-        assert raw("POST", path, {"x-amz-mp-object-size": "-1"}, document.format(part).encode()).code == "InvalidRequest"
+        assert (
+            raw("POST", path, {"x-amz-mp-object-size": "-1"}, document.format(part).encode()).code == "InvalidRequest"
+        )
         assert raw("POST", path, body=document.format(part).encode()).status == 200
 
     def test_checksum_names_are_case_insensitive(self, raw, bucket):
-        answer = raw("POST", f"/{bucket}/k?uploads", {"x-amz-checksum-algorithm": "crc32c", "x-amz-checksum-type": "full_Object"})
+        answer = raw(
+            "POST", f"/{bucket}/k?uploads", {"x-amz-checksum-algorithm": "crc32c", "x-amz-checksum-type": "full_Object"}
+        )
         seen = answer.headers
-        assert (answer.status, seen["x-amz-checksum-algorithm"], seen["x-amz-checksum-type"]) == (200, "CRC32C", "FULL_OBJECT")
+        assert (answer.status, seen["x-amz-checksum-algorithm"], seen["x-amz-checksum-type"]) == (
+            200,
+            "CRC32C",
+            "FULL_OBJECT",
+        )
 
     def test_a_part_with_another_algorithm_is_refused(self, s3, bucket):
         upload = Upload(s3, bucket, "k", ChecksumAlgorithm="SHA256")
@@ -510,8 +626,17 @@ class TestChecksums:
         upload.complete(MpuObjectSize=5)
 
 
-@pytest.mark.parametrize("document", [b"", b"nonsense", b"<CompleteMultipartUpload><Part><PartNumber>x</PartNumber></Part></CompleteMultipartUpload>",
-    b"<CompleteMultipartUpload><Part><ETag>a</ETag></Part></CompleteMultipartUpload>", b"<Other/>", b"<!DOCTYPE a [<!ENTITY b 'c'>]><CompleteMultipartUpload>&b;</CompleteMultipartUpload>"])
+@pytest.mark.parametrize(
+    "document",
+    [
+        b"",
+        b"nonsense",
+        b"<CompleteMultipartUpload><Part><PartNumber>x</PartNumber></Part></CompleteMultipartUpload>",
+        b"<CompleteMultipartUpload><Part><ETag>a</ETag></Part></CompleteMultipartUpload>",
+        b"<Other/>",
+        b"<!DOCTYPE a [<!ENTITY b 'c'>]><CompleteMultipartUpload>&b;</CompleteMultipartUpload>",
+    ],
+)
 def test_a_malformed_complete_is_refused(raw, upload, document):
     upload.part(1, b"x")
     answer = raw("POST", f"/{upload.named['Bucket']}/k?uploadId={upload.id}", body=document)

@@ -63,13 +63,60 @@ def test_last_modified(s3, bucket):
     assert listed == got["LastModified"]
 
 
-@pytest.mark.parametrize("key", ["ключ", "日本語/鍵", "emoji-😀", "a b", "a+b", "a%2Fb", "a%b", "//", "/leading", "trailing/", "a//b", "..", "../x", "a/./b", ".",
-    "a?b=c", "a#b", "a&b", "a=b", "a\\b", "a'b", 'a"b', "a<b>", "a|b", "{a}", "[a]", "~a", "!*()", "a:b", "a;b", "a@b", "a$b", "a,b", "\t", "a\nb", "\x01", "\x7f", "k" * 1024, " ", "é" * 500])
+@pytest.mark.parametrize(
+    "key",
+    [
+        "ключ",
+        "日本語/鍵",
+        "emoji-😀",
+        "a b",
+        "a+b",
+        "a%2Fb",
+        "a%b",
+        "//",
+        "/leading",
+        "trailing/",
+        "a//b",
+        "..",
+        "../x",
+        "a/./b",
+        ".",
+        "a?b=c",
+        "a#b",
+        "a&b",
+        "a=b",
+        "a\\b",
+        "a'b",
+        'a"b',
+        "a<b>",
+        "a|b",
+        "{a}",
+        "[a]",
+        "~a",
+        "!*()",
+        "a:b",
+        "a;b",
+        "a@b",
+        "a$b",
+        "a,b",
+        "\t",
+        "a\nb",
+        "\x01",
+        "\x7f",
+        "k" * 1024,
+        " ",
+        "é" * 500,
+    ],
+)
 def test_keys_are_kept_unchanged(s3, bucket, key):
     s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
     assert body(s3.get_object(Bucket=bucket, Key=key)) == key.encode()
     assert [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket)["Contents"]] == [key]
-    deleted = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key}]}) if "\x01" not in key else s3.delete_object(Bucket=bucket, Key=key)
+    deleted = (
+        s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key}]})
+        if "\x01" not in key
+        else s3.delete_object(Bucket=bucket, Key=key)
+    )
     assert "Errors" not in deleted
     assert s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
 
@@ -87,8 +134,15 @@ def test_a_key_that_is_not_utf8_is_refused(raw, bucket, path):
 
 def test_system_headers_are_returned(s3, bucket):
     when = datetime.datetime(2035, 1, 2, 3, 4, 5, tzinfo=datetime.timezone.utc)
-    system = dict(ContentType="text/x-test; charset=utf-8", CacheControl="public, max-age=14400", ContentDisposition='attachment; filename="a b.txt"',
-                  ContentEncoding="gzip", ContentLanguage="de, en", Expires=when, WebsiteRedirectLocation="/other")
+    system = dict(
+        ContentType="text/x-test; charset=utf-8",
+        CacheControl="public, max-age=14400",
+        ContentDisposition='attachment; filename="a b.txt"',
+        ContentEncoding="gzip",
+        ContentLanguage="de, en",
+        Expires=when,
+        WebsiteRedirectLocation="/other",
+    )
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", **system)
     for got in (s3.get_object(Bucket=bucket, Key="k"), s3.head_object(Bucket=bucket, Key="k")):
         assert {name: got[name] for name in system} == system
@@ -101,7 +155,10 @@ def test_aws_chunked_is_not_stored(s3, bucket):
     assert s3.head_object(Bucket=bucket, Key="k")["ContentEncoding"] == "gzip"
 
 
-@pytest.mark.parametrize("metadata", [{"one": "1", "two": "Zwei"}, {"dashed-name": "a"}, {"space": "a  b"}, {"punct": "!@#$%^&*()_+={}[]:;<>,.?/"}])
+@pytest.mark.parametrize(
+    "metadata",
+    [{"one": "1", "two": "Zwei"}, {"dashed-name": "a"}, {"space": "a  b"}, {"punct": "!@#$%^&*()_+={}[]:;<>,.?/"}],
+)
 def test_metadata_is_returned(s3, bucket, metadata):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Metadata=metadata)
     assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == metadata
@@ -128,7 +185,17 @@ def test_metadata_up_to_two_kilobytes(s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", Metadata={"a": "v" * 2048})
 
 
-@pytest.mark.parametrize("given, returned", [("STANDARD", None), ("REDUCED_REDUNDANCY", "REDUCED_REDUNDANCY"), ("STANDARD_IA", "STANDARD_IA"), ("GLACIER_IR", "GLACIER_IR"), ("INTELLIGENT_TIERING", "INTELLIGENT_TIERING"), ("ONEZONE_IA", "ONEZONE_IA")])
+@pytest.mark.parametrize(
+    "given, returned",
+    [
+        ("STANDARD", None),
+        ("REDUCED_REDUNDANCY", "REDUCED_REDUNDANCY"),
+        ("STANDARD_IA", "STANDARD_IA"),
+        ("GLACIER_IR", "GLACIER_IR"),
+        ("INTELLIGENT_TIERING", "INTELLIGENT_TIERING"),
+        ("ONEZONE_IA", "ONEZONE_IA"),
+    ],
+)
 def test_storage_classes_are_returned(s3, bucket, given, returned):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", StorageClass=given)
     assert s3.head_object(Bucket=bucket, Key="k").get("StorageClass") == returned
@@ -153,10 +220,21 @@ def ranged(s3):
 
 
 class TestRanges:
-    @pytest.mark.parametrize("asked, first, last", [("bytes=0-0", 0, 0), ("bytes=2-4", 2, 4), ("bytes=5-", 5, 9), ("bytes=-3", 7, 9), ("bytes=-100", 0, 9), ("bytes=8-100", 8, 9), ("bytes=0-9", 0, 9)])
+    @pytest.mark.parametrize(
+        "asked, first, last",
+        [
+            ("bytes=0-0", 0, 0),
+            ("bytes=2-4", 2, 4),
+            ("bytes=5-", 5, 9),
+            ("bytes=-3", 7, 9),
+            ("bytes=-100", 0, 9),
+            ("bytes=8-100", 8, 9),
+            ("bytes=0-9", 0, 9),
+        ],
+    )
     def test_a_range_is_read(self, s3, ranged, asked, first, last):
         got = s3.get_object(Bucket=ranged, Key="k", Range=asked)
-        assert status(got) == 206 and body(got) == RANGED[first:last + 1]
+        assert status(got) == 206 and body(got) == RANGED[first : last + 1]
         assert got["ContentRange"] == f"bytes {first}-{last}/10" and got["ContentLength"] == last - first + 1
         assert status(s3.head_object(Bucket=ranged, Key="k", Range=asked)) == 206
 
@@ -196,14 +274,27 @@ class TestRanges:
 
 
 class TestResponseOverrides:
-    OVERRIDES = dict(ResponseContentType="foo/bar", ResponseCacheControl="no-cache", ResponseContentDisposition="bla", ResponseContentEncoding="aaa", ResponseContentLanguage="esperanto",
-                     ResponseExpires=datetime.datetime(2035, 1, 2, 3, 4, 5, tzinfo=datetime.timezone.utc))
+    OVERRIDES = dict(
+        ResponseContentType="foo/bar",
+        ResponseCacheControl="no-cache",
+        ResponseContentDisposition="bla",
+        ResponseContentEncoding="aaa",
+        ResponseContentLanguage="esperanto",
+        ResponseExpires=datetime.datetime(2035, 1, 2, 3, 4, 5, tzinfo=datetime.timezone.utc),
+    )
 
     def test_overrides_change_the_response_and_not_the_object(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentType="text/plain")
-        for got in (s3.get_object(Bucket=bucket, Key="k", **self.OVERRIDES), s3.head_object(Bucket=bucket, Key="k", **self.OVERRIDES)):
+        for got in (
+            s3.get_object(Bucket=bucket, Key="k", **self.OVERRIDES),
+            s3.head_object(Bucket=bucket, Key="k", **self.OVERRIDES),
+        ):
             seen = headers(got)
-            assert (seen["content-type"], seen["cache-control"], seen["content-disposition"]) == ("foo/bar", "no-cache", "bla")
+            assert (seen["content-type"], seen["cache-control"], seen["content-disposition"]) == (
+                "foo/bar",
+                "no-cache",
+                "bla",
+            )
             assert (seen["content-encoding"], seen["content-language"]) == ("aaa", "esperanto")
             assert seen["expires"] == "Tue, 02 Jan 2035 03:04:05 GMT"
         assert s3.head_object(Bucket=bucket, Key="k")["ContentType"] == "text/plain"
@@ -242,12 +333,16 @@ class TestDeleteObjects:
         assert "Deleted" not in answer and "Errors" not in answer
 
     def test_at_most_a_thousand_keys(self, s3, bucket):
-        assert len(s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": str(n)} for n in range(1000)]})["Deleted"]) == 1000
+        assert (
+            len(s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": str(n)} for n in range(1000)]})["Deleted"])
+            == 1000
+        )
         with refused(400, "MalformedXML"):
             s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": str(n)} for n in range(1001)]})
 
     def test_a_request_without_keys_is_refused(self, raw, bucket):
         import base64
+
         document = b"<Delete></Delete>"
         digest = base64.b64encode(hashlib.md5(document).digest()).decode()
         answer = raw("POST", f"/{bucket}?delete", {"Content-MD5": digest}, document)
@@ -261,7 +356,9 @@ class TestDeleteObjects:
     def test_delete_by_etag(self, s3, bucket):
         etag = s3.put_object(Bucket=bucket, Key="a", Body=b"1")["ETag"]
         s3.put_object(Bucket=bucket, Key="b", Body=b"2")
-        answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a", "ETag": etag}, {"Key": "b", "ETag": etag}]})
+        answer = s3.delete_objects(
+            Bucket=bucket, Delete={"Objects": [{"Key": "a", "ETag": etag}, {"Key": "b", "ETag": etag}]}
+        )
         assert [entry["Key"] for entry in answer["Deleted"]] == ["a"]
         assert (answer["Errors"][0]["Key"], answer["Errors"][0]["Code"]) == ("b", "PreconditionFailed")
 
@@ -293,7 +390,9 @@ class TestTags:
 
     def test_the_number_of_tags_is_returned(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Tagging="a=1&b=2")
-        assert s3.head_object(Bucket=bucket, Key="k")["TagCount"] == s3.get_object(Bucket=bucket, Key="k")["TagCount"] == 2
+        assert (
+            s3.head_object(Bucket=bucket, Key="k")["TagCount"] == s3.get_object(Bucket=bucket, Key="k")["TagCount"] == 2
+        )
 
     def test_an_overwrite_removes_the_tags(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Tagging="a=1")
@@ -306,21 +405,31 @@ class TestTags:
         s3.put_object_tagging(Bucket=bucket, Key="k", Tagging={"TagSet": tags})
         assert s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"] == tags
 
-    @pytest.mark.parametrize("tags, code", [
-        ([{"Key": str(n), "Value": ""} for n in range(11)], "BadRequest"),
-        ([{"Key": "k" * 129, "Value": "v"}], "InvalidTag"),
-        ([{"Key": "k", "Value": "v" * 257}], "InvalidTag"),
-        ([{"Key": "a", "Value": "1"}, {"Key": "a", "Value": "2"}], "InvalidTag"),
-        ([{"Key": "aws:a", "Value": "1"}], "InvalidTag"),
-        ([{"Key": "a|b", "Value": "1"}], "InvalidTag"),
-    ])
+    @pytest.mark.parametrize(
+        "tags, code",
+        [
+            ([{"Key": str(n), "Value": ""} for n in range(11)], "BadRequest"),
+            ([{"Key": "k" * 129, "Value": "v"}], "InvalidTag"),
+            ([{"Key": "k", "Value": "v" * 257}], "InvalidTag"),
+            ([{"Key": "a", "Value": "1"}, {"Key": "a", "Value": "2"}], "InvalidTag"),
+            ([{"Key": "aws:a", "Value": "1"}], "InvalidTag"),
+            ([{"Key": "a|b", "Value": "1"}], "InvalidTag"),
+        ],
+    )
     def test_invalid_tags_are_refused(self, s3, bucket, tags, code):
         s3.put_object(Bucket=bucket, Key="k")
         with refused(400, code):
             s3.put_object_tagging(Bucket=bucket, Key="k", Tagging={"TagSet": tags})
         assert s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"] == []
 
-    @pytest.mark.parametrize("header, code", [("&".join(f"{n}=" for n in range(11)), "BadRequest"), ("a=1&a=2", "InvalidArgument"), ("k" * 129 + "=v", "InvalidTag")])
+    @pytest.mark.parametrize(
+        "header, code",
+        [
+            ("&".join(f"{n}=" for n in range(11)), "BadRequest"),
+            ("a=1&a=2", "InvalidArgument"),
+            ("k" * 129 + "=v", "InvalidTag"),
+        ],
+    )
     def test_invalid_tags_in_a_header_are_refused(self, s3, bucket, header, code):
         with refused(400, code):
             s3.put_object(Bucket=bucket, Key="k", Tagging=header)

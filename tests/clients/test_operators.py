@@ -15,8 +15,15 @@ import pytest
 REFERENCE = Path(__file__).parents[2] / "docs/reference"
 
 LISTS = [
-    ["status"], ["node", "list"], ["volume", "list"], ["replication", "status"], ["replication", "conflicts"],
-    ["replication", "parked", "list"], ["user", "list"], ["group", "list"], ["bucket", "list"],
+    ["status"],
+    ["node", "list"],
+    ["volume", "list"],
+    ["replication", "status"],
+    ["replication", "conflicts"],
+    ["replication", "parked", "list"],
+    ["user", "list"],
+    ["group", "list"],
+    ["bucket", "list"],
 ]
 
 
@@ -34,7 +41,9 @@ def test_a_list_is_a_table_or_json(cluster, words):
     json.loads(as_json.stdout)
 
 
-@pytest.mark.parametrize("words", [*LISTS, ["completion", "bash"], ["replication", "status", "--watch", "100ms"]], ids=" ".join)
+@pytest.mark.parametrize(
+    "words", [*LISTS, ["completion", "bash"], ["replication", "status", "--watch", "100ms"]], ids=" ".join
+)
 def test_a_closed_pipe_is_not_an_error(cluster, words):
     """For example `meridian … | head -1`, which would fail with `pipefail`."""
     line = [cluster.program, *words, "--ready-file", str(cluster.ready_file)]
@@ -59,7 +68,9 @@ def test_metrics_are_described_and_named_as_prometheus_wants_them(cluster):
         for name, labels, value in samples:
             assert not name.endswith("_lag_seconds") or 0 <= float(value) < 3600, (name, labels, value)
         others = {f'{{source="{name}"}}' for name in cluster.datacenters if name != datacenter["name"]}
-        assert {labels for name, labels, value in samples if name == "meridian_replication_link_up" and value == "1"} == others
+        assert {
+            labels for name, labels, value in samples if name == "meridian_replication_link_up" and value == "1"
+        } == others
 
 
 def test_the_reference_names_every_metric_and_setting(cluster):
@@ -104,7 +115,9 @@ def test_an_endpoint_of_the_default_development_cluster_needs_no_keys(cluster, t
 
     def asked(endpoint):
         line = [cluster.program, "status", "--endpoint", endpoint]
-        return subprocess.run(line, capture_output=True, text=True, timeout=60, env=clean | {"XDG_DATA_HOME": str(tmp_path)})
+        return subprocess.run(
+            line, capture_output=True, text=True, timeout=60, env=clean | {"XDG_DATA_HOME": str(tmp_path)}
+        )
 
     known = asked(cluster.datacenters["dc-b"]["rest"] + "/")
     assert known.returncode == 0 and "datacenter dc-b" in known.stdout, known.stderr
@@ -120,19 +133,23 @@ def test_keys_are_read_beside_the_ready_file(cluster):
     assert sum('"beside"' in path.read_text() for path in directory.glob("*/*/kms.toml")) == 3
 
 
-@pytest.mark.parametrize("words, named", [
-    (["replication", "explain", "no-key"], "BUCKET/KEY"),
-    (["replication", "wait", "--in", "dc-x"], "dc-a, dc-b, dc-c"),
-    (["replication", "explain", "nowhere/key"], "nowhere"),
-    (["volume", "show", "1"], "volume list"),
-    (["node", "drain", "nobody"], "dc-a-1"),
-    (["user", "show", "nobody"], "nobody"),
-    (["bucket", "show", "nowhere"], "nowhere"),
-    (["bucket", "create", "No_Bucket"], "No_Bucket"),
-    (["status", "--endpoint", "127.0.0.1:9001"], "http://HOST:PORT"),
-    (["kms", "list", "--dir", "/nowhere"], "/nowhere/ready.json"),
-    (["kms", "create", "astray"], "--dir"),
-], ids=lambda value: " ".join(value) if isinstance(value, list) else "")
+@pytest.mark.parametrize(
+    "words, named",
+    [
+        (["replication", "explain", "no-key"], "BUCKET/KEY"),
+        (["replication", "wait", "--in", "dc-x"], "dc-a, dc-b, dc-c"),
+        (["replication", "explain", "nowhere/key"], "nowhere"),
+        (["volume", "show", "1"], "volume list"),
+        (["node", "drain", "nobody"], "dc-a-1"),
+        (["user", "show", "nobody"], "nobody"),
+        (["bucket", "show", "nowhere"], "nowhere"),
+        (["bucket", "create", "No_Bucket"], "No_Bucket"),
+        (["status", "--endpoint", "127.0.0.1:9001"], "http://HOST:PORT"),
+        (["kms", "list", "--dir", "/nowhere"], "/nowhere/ready.json"),
+        (["kms", "create", "astray"], "--dir"),
+    ],
+    ids=lambda value: " ".join(value) if isinstance(value, list) else "",
+)
 def test_an_error_is_one_line_that_names_its_cause(cluster, words, named):
     done = run(cluster, *words)
     assert done.returncode in (1, 2) and done.stdout == ""

@@ -37,8 +37,11 @@ def account(cluster, clients):
     name = fresh_name()
     cluster.cli("user", "create", name, "--access-key", name.upper(), "--secret-key", "secret", "--id", name)
     client = clients.session.client(
-        "s3", endpoint_url=cluster.datacenters["dc-a"]["s3"], region_name="dc-a",
-        aws_access_key_id=name.upper(), aws_secret_access_key="secret",
+        "s3",
+        endpoint_url=cluster.datacenters["dc-a"]["s3"],
+        region_name="dc-a",
+        aws_access_key_id=name.upper(),
+        aws_secret_access_key="secret",
     )
     return name, client
 
@@ -49,11 +52,26 @@ def test_usage_counts_objects_versions_and_parts(cluster, s3, versioned):
     s3.put_object(Bucket=versioned, Key="b", Body=b"1")
     upload = s3.create_multipart_upload(Bucket=versioned, Key="c")["UploadId"]
     s3.upload_part(Bucket=versioned, Key="c", UploadId=upload, PartNumber=1, Body=b"1234567")
-    expected = {"objects": 2, "bytes": 4, "noncurrent_versions": 1, "noncurrent_bytes": 5, "upload_parts": 1, "upload_bytes": 7, "counting": False}
+    expected = {
+        "objects": 2,
+        "bytes": 4,
+        "noncurrent_versions": 1,
+        "noncurrent_bytes": 5,
+        "upload_parts": 1,
+        "upload_bytes": 7,
+        "counting": False,
+    }
     assert info(cluster, versioned)["usage"] == expected
     s3.delete_object(Bucket=versioned, Key="b")
     s3.abort_multipart_upload(Bucket=versioned, Key="c", UploadId=upload)
-    expected |= {"objects": 1, "bytes": 3, "noncurrent_versions": 2, "noncurrent_bytes": 6, "upload_parts": 0, "upload_bytes": 0}
+    expected |= {
+        "objects": 1,
+        "bytes": 3,
+        "noncurrent_versions": 2,
+        "noncurrent_bytes": 6,
+        "upload_parts": 0,
+        "upload_bytes": 0,
+    }
     assert info(cluster, versioned)["usage"] == expected
     row = next(line.split() for line in cluster.cli("bucket", "list").splitlines() if versioned in line)
     assert row[2:6] == ["1", "9", "B", "none"]

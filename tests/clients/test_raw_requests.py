@@ -9,7 +9,9 @@ from conftest import body, fresh_name, refused
 
 @pytest.mark.parametrize("value", ["", "nonsense", "text/plain; charset", "\x07"])
 def test_any_content_type_is_accepted(raw, bucket, value):
-    assert raw("PUT", f"/{bucket}/k", {"Content-Type": value}, b"x").status in ((400, 403) if value == "\x07" else (200,))
+    assert raw("PUT", f"/{bucket}/k", {"Content-Type": value}, b"x").status in (
+        (400, 403) if value == "\x07" else (200,)
+    )
 
 
 @pytest.mark.parametrize("value", ["", "-1", "one", "1.5", "1, 2"])
@@ -22,11 +24,22 @@ def test_a_body_without_a_length(raw, bucket):
     assert (answer.status, answer.code) == (411, "MissingContentLength")
 
 
-@pytest.mark.parametrize("chunks, stored", [(b"3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n", b"onetwo"), (b"0\r\n\r\n", b""), (b"3\r\none\r\n3\r\nt", None), (b"zz\r\none", None)])
+@pytest.mark.parametrize(
+    "chunks, stored",
+    [
+        (b"3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n", b"onetwo"),
+        (b"0\r\n\r\n", b""),
+        (b"3\r\none\r\n3\r\nt", None),
+        (b"zz\r\none", None),
+    ],
+)
 def test_a_body_of_unknown_length(s3, bucket, chunks, stored):
     url = urllib.parse.urlsplit(s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"}))
     with socket.create_connection((url.hostname, url.port), 30) as connection:
-        connection.sendall(f"PUT {url.path}?{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\nTransfer-Encoding: chunked\r\n\r\n".encode() + chunks)
+        connection.sendall(
+            f"PUT {url.path}?{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\nTransfer-Encoding: chunked\r\n\r\n".encode()
+            + chunks
+        )
         if stored is None:
             connection.shutdown(socket.SHUT_WR)
         answer = connection.recv(65536)
@@ -42,7 +55,9 @@ def test_a_body_of_unknown_length(s3, bucket, chunks, stored):
 def test_a_short_body_is_refused(cluster, s3, bucket):
     url = urllib.parse.urlsplit(s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"}))
     with socket.create_connection((url.hostname, url.port), 30) as connection:
-        connection.sendall(f"PUT {url.path}?{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\nContent-Length: 10\r\n\r\nfour".encode())
+        connection.sendall(
+            f"PUT {url.path}?{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\nContent-Length: 10\r\n\r\nfour".encode()
+        )
         connection.shutdown(socket.SHUT_WR)
         connection.recv(65536)
     with refused(404):
@@ -57,7 +72,9 @@ def test_an_unknown_expectation(raw, bucket, value):
 def test_100_continue(cluster, s3, bucket):
     url = urllib.parse.urlsplit(s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"}))
     with socket.create_connection((url.hostname, url.port), 30) as connection:
-        connection.sendall(f"PUT {url.path}?{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n".encode())
+        connection.sendall(
+            f"PUT {url.path}?{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n".encode()
+        )
         assert connection.recv(4096).startswith(b"HTTP/1.1 100")
         connection.sendall(b"four")
         assert connection.recv(4096).startswith(b"HTTP/1.1 200")
@@ -66,11 +83,16 @@ def test_100_continue(cluster, s3, bucket):
 def test_a_refusal_is_sent_before_the_body(cluster, bucket, nobody):
     endpoint = urllib.parse.urlsplit(cluster.datacenters["dc-a"]["s3"])
     with socket.create_connection((endpoint.hostname, endpoint.port), 30) as connection:
-        connection.sendall(f"PUT /{bucket}/k HTTP/1.1\r\nHost: {endpoint.netloc}\r\nContent-Length: 1000000\r\nExpect: 100-continue\r\n\r\n".encode())
+        connection.sendall(
+            f"PUT /{bucket}/k HTTP/1.1\r\nHost: {endpoint.netloc}\r\nContent-Length: 1000000\r\nExpect: 100-continue\r\n\r\n".encode()
+        )
         assert connection.recv(4096).startswith(b"HTTP/1.1 403")
 
 
-@pytest.mark.parametrize("name, value", [("User-Agent", ""), ("User-Agent", "a\tb"), ("Date", "nonsense"), ("Accept", "nonsense"), ("Cookie", "a=b")])
+@pytest.mark.parametrize(
+    "name, value",
+    [("User-Agent", ""), ("User-Agent", "a\tb"), ("Date", "nonsense"), ("Accept", "nonsense"), ("Cookie", "a=b")],
+)
 def test_unknown_headers_are_ignored(raw, bucket, name, value):
     assert raw("PUT", f"/{bucket}/k", after={name: value}, body=b"x").status == 200
 
@@ -80,26 +102,59 @@ def test_headers_that_are_too_large_are_refused(raw, bucket):
     assert answer.status in (400, 431)
 
 
-@pytest.mark.parametrize("path", ["?policy", "?acl", "?versioning", "?tagging", "?cors", "?lifecycle", "?object-lock", "?publicAccessBlock", "?ownershipControls", "?encryption"])
-@pytest.mark.parametrize("document", [b"<a>", b"not xml", b"<?xml version='1.0'?><!DOCTYPE a [<!ENTITY b 'c'>]><a>&b;</a>", b"\xff\xfe"])
+@pytest.mark.parametrize(
+    "path",
+    [
+        "?policy",
+        "?acl",
+        "?versioning",
+        "?tagging",
+        "?cors",
+        "?lifecycle",
+        "?object-lock",
+        "?publicAccessBlock",
+        "?ownershipControls",
+        "?encryption",
+    ],
+)
+@pytest.mark.parametrize(
+    "document", [b"<a>", b"not xml", b"<?xml version='1.0'?><!DOCTYPE a [<!ENTITY b 'c'>]><a>&b;</a>", b"\xff\xfe"]
+)
 def test_invalid_documents_are_refused(raw, bucket, path, document):
     import base64
     import hashlib
-    answer = raw("PUT", f"/{bucket}{path}", {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()}, document)
-    assert answer.status == 400 and answer.code in ("MalformedXML", "MalformedPolicy", "MalformedACLError", "InvalidRequest", "InvalidBucketState"), answer.body
+
+    answer = raw(
+        "PUT", f"/{bucket}{path}", {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()}, document
+    )
+    assert answer.status == 400 and answer.code in (
+        "MalformedXML",
+        "MalformedPolicy",
+        "MalformedACLError",
+        "InvalidRequest",
+        "InvalidBucketState",
+    ), answer.body
 
 
 @pytest.mark.parametrize("query", ["torrent", "restore"])
 def test_unsupported_operations_get_501(raw, s3, bucket, query):
     s3.put_object(Bucket=bucket, Key="k")
-    answer = raw("GET" if query == "torrent" else "POST", f"/{bucket}/k?{query}", body=b"" if query == "torrent" else b"<RestoreRequest><Days>1</Days></RestoreRequest>")
+    answer = raw(
+        "GET" if query == "torrent" else "POST",
+        f"/{bucket}/k?{query}",
+        body=b"" if query == "torrent" else b"<RestoreRequest><Days>1</Days></RestoreRequest>",
+    )
     assert answer.status in (403, 405, 501)
 
 
-@pytest.mark.parametrize("method, path", [("PATCH", "/{}/k"), ("POST", "/{}/k"), ("PUT", "/"), ("DELETE", "/"), ("TRACE", "/{}")])
+@pytest.mark.parametrize(
+    "method, path", [("PATCH", "/{}/k"), ("POST", "/{}/k"), ("PUT", "/"), ("DELETE", "/"), ("TRACE", "/{}")]
+)
 def test_unknown_methods_are_refused(raw, bucket, method, path):
     answer = raw(method, path.format(bucket))
-    assert answer.status in (400, 405, 411, 412, 501) and answer.headers.get("content-type", "").startswith("application/xml"), answer.body
+    assert answer.status in (400, 405, 411, 412, 501) and answer.headers.get("content-type", "").startswith(
+        "application/xml"
+    ), answer.body
 
 
 def test_without_a_domain_hosts_do_not_name_buckets(raw, bucket):
@@ -123,6 +178,7 @@ def test_a_percent_encoded_parameter_name_is_refused(raw, s3, versioned):
 def test_a_delete_document_must_be_utf8(raw, s3, bucket):
     import base64
     import hashlib
+
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     document = b"<Delete><!--\xff--><Object><Key>k</Key></Object></Delete>"
     digest = {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()}
@@ -132,11 +188,43 @@ def test_a_delete_document_must_be_utf8(raw, s3, bucket):
 
 
 METHODS = {
-    "": {"accelerate": "GP", "acl": "GP", "analytics": "GPD", "cors": "GPD", "delete": "O", "encryption": "GPD", "intelligent-tiering": "GPD",
-         "inventory": "GPD", "lifecycle": "GPD", "location": "G", "logging": "GP", "metrics": "GPD", "notification": "GP", "object-lock": "GP",
-         "ownershipControls": "GPD", "policy": "GPD", "policyStatus": "G", "publicAccessBlock": "GPD", "replication": "GPD",
-         "requestPayment": "GP", "tagging": "GPD", "uploads": "G", "versioning": "GP", "versions": "G", "website": "GPD"},
-    "/k": {"acl": "GP", "attributes": "G", "legal-hold": "GP", "retention": "GP", "tagging": "GPD", "torrent": "G", "uploads": "O", "restore": "O"},
+    "": {
+        "accelerate": "GP",
+        "acl": "GP",
+        "analytics": "GPD",
+        "cors": "GPD",
+        "delete": "O",
+        "encryption": "GPD",
+        "intelligent-tiering": "GPD",
+        "inventory": "GPD",
+        "lifecycle": "GPD",
+        "location": "G",
+        "logging": "GP",
+        "metrics": "GPD",
+        "notification": "GP",
+        "object-lock": "GP",
+        "ownershipControls": "GPD",
+        "policy": "GPD",
+        "policyStatus": "G",
+        "publicAccessBlock": "GPD",
+        "replication": "GPD",
+        "requestPayment": "GP",
+        "tagging": "GPD",
+        "uploads": "G",
+        "versioning": "GP",
+        "versions": "G",
+        "website": "GPD",
+    },
+    "/k": {
+        "acl": "GP",
+        "attributes": "G",
+        "legal-hold": "GP",
+        "retention": "GP",
+        "tagging": "GPD",
+        "torrent": "G",
+        "uploads": "O",
+        "restore": "O",
+    },
 }
 
 
@@ -157,12 +245,19 @@ def test_a_post_to_a_bucket_must_be_a_form(raw, bucket):
     assert (answer.status, answer.code) == (412, "PreconditionFailed")
 
 
-@pytest.mark.parametrize("path, headers, status", [
-    ("/{}/k", {}, 403), ("/{}/k", {"Authorization": "AWS4-HMAC-SHA256 nonsense"}, 400), ("/absent-bucket-of-nobody/k", {}, 404),
-    ("/{}/" + "k" * 1025, {}, 400)])
+@pytest.mark.parametrize(
+    "path, headers, status",
+    [
+        ("/{}/k", {}, 403),
+        ("/{}/k", {"Authorization": "AWS4-HMAC-SHA256 nonsense"}, 400),
+        ("/absent-bucket-of-nobody/k", {}, 404),
+        ("/{}/" + "k" * 1025, {}, 400),
+    ],
+)
 def test_a_client_that_keeps_sending_reads_the_refusal(cluster, bucket, path, headers, status):
     """A client that sends a large body before it reads the response gets the response, not a broken pipe."""
     import http.client
+
     endpoint = urllib.parse.urlsplit(cluster.datacenters["dc-a"]["s3"])
     for _ in range(3):
         connection = http.client.HTTPConnection(endpoint.hostname, endpoint.port, timeout=60)
@@ -174,8 +269,13 @@ def test_a_client_that_keeps_sending_reads_the_refusal(cluster, bucket, path, he
 
 def test_a_client_that_keeps_sending_reads_the_refusal_of_the_rest_port(cluster):
     import http.client
+
     endpoint = urllib.parse.urlsplit(cluster.datacenters["dc-a"]["rest"])
-    for path, status in [("/admin/v1/users", (401, 403, 413)), ("/3,zz", (400, 401, 404)), ("/nowhere/at/all", (404, 405))]:
+    for path, status in [
+        ("/admin/v1/users", (401, 403, 413)),
+        ("/3,zz", (400, 401, 404)),
+        ("/nowhere/at/all", (404, 405)),
+    ]:
         connection = http.client.HTTPConnection(endpoint.hostname, endpoint.port, timeout=60)
         connection.request("POST", path, body=b"x" * (24 << 20))
         answer = connection.getresponse()

@@ -6,7 +6,12 @@ from urllib.parse import quote
 import pytest
 from conftest import body, refused
 
-ATTRIBUTES = {"Metadata": {"a": "1"}, "ContentType": "text/x", "StorageClass": "STANDARD_IA", "ServerSideEncryption": "AES256"}
+ATTRIBUTES = {
+    "Metadata": {"a": "1"},
+    "ContentType": "text/x",
+    "StorageClass": "STANDARD_IA",
+    "ServerSideEncryption": "AES256",
+}
 
 
 def keys(s3, bucket):
@@ -44,7 +49,12 @@ def test_conditions_of_a_rename(s3, request, kind):
     bucket = request.getfixturevalue(kind)
     old, new = (s3.put_object(Bucket=bucket, Key=key, Body=key.encode())["ETag"] for key in ("old", "new"))
     rename = {"Bucket": bucket, "Key": "new", "RenameSource": "old"}
-    for condition in ({"DestinationIfNoneMatch": "*"}, {"DestinationIfMatch": old}, {"SourceIfMatch": new}, {"SourceIfNoneMatch": old}):
+    for condition in (
+        {"DestinationIfNoneMatch": "*"},
+        {"DestinationIfMatch": old},
+        {"SourceIfMatch": new},
+        {"SourceIfNoneMatch": old},
+    ):
         with refused(412, "PreconditionFailed"):
             s3.rename_object(**rename, **condition)
     s3.rename_object(**rename, DestinationIfMatch=new, SourceIfMatch=old)
@@ -55,11 +65,15 @@ def test_conditions_of_a_rename(s3, request, kind):
         s3.rename_object(Bucket=bucket, Key="new", RenameSource="new")
 
 
-@pytest.mark.parametrize("name, value", [("x-amz-acl", "private"), ("x-amz-server-side-encryption", "AES256"), ("x-amz-tagging", "a=1")])
+@pytest.mark.parametrize(
+    "name, value", [("x-amz-acl", "private"), ("x-amz-server-side-encryption", "AES256"), ("x-amz-tagging", "a=1")]
+)
 def test_headers_that_a_policy_may_require_are_not_ignored(s3, raw, bucket, name, value):
     s3.put_object(Bucket=bucket, Key="old", Body=b"bytes")
     assert raw("PUT", f"/{bucket}/new?renameObject", headers={"x-amz-rename-source": "old", name: value}).status == 400
-    moved = raw("PUT", f"/{bucket}/new", headers={"x-amz-copy-source": f"{bucket}/old", "x-meridian-move": "true", name: value})
+    moved = raw(
+        "PUT", f"/{bucket}/new", headers={"x-amz-copy-source": f"{bucket}/old", "x-meridian-move": "true", name: value}
+    )
     assert moved.status == 200 and keys(s3, bucket) == ["new", "old"], "with this header, a move must become a copy"
 
 
@@ -68,7 +82,15 @@ def test_a_rename_needs_the_permissions_to_read_delete_and_write(s3, bob, bucket
     needed = [("s3:GetObject", "old"), ("s3:DeleteObject", "old"), ("s3:PutObject", "new")]
 
     def allow(grants):
-        statements = [{"Effect": "Allow", "Principal": {"AWS": "arn:aws:iam::bob:root"}, "Action": action, "Resource": f"arn:aws:s3:::{bucket}/{key}"} for action, key in grants]
+        statements = [
+            {
+                "Effect": "Allow",
+                "Principal": {"AWS": "arn:aws:iam::bob:root"},
+                "Action": action,
+                "Resource": f"arn:aws:s3:::{bucket}/{key}",
+            }
+            for action, key in grants
+        ]
         s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": statements}))
 
     for missing in needed:

@@ -16,18 +16,33 @@ class TestErrors:
         s3.put_object(Bucket=bucket, Key="k", Body=b"0123456789")
         return bucket
 
-    @pytest.mark.parametrize("path, name, value", [
-        ("/{}/k?versionId=no-version", "versionId", "no-version"), ("/{}/k?tagging&versionId=a%26b", "versionId", "a&b"),
-        ("/{}/k?partNumber=0", "partNumber", "0"), ("/{}?encoding-type=base64", "encoding-type", "base64"),
-        ("/{}?max-keys=-1", "max-keys", "-1"), ("/{}?list-type=2&continuation-token=x", "continuation-token", None),
-    ])
+    @pytest.mark.parametrize(
+        "path, name, value",
+        [
+            ("/{}/k?versionId=no-version", "versionId", "no-version"),
+            ("/{}/k?tagging&versionId=a%26b", "versionId", "a&b"),
+            ("/{}/k?partNumber=0", "partNumber", "0"),
+            ("/{}?encoding-type=base64", "encoding-type", "base64"),
+            ("/{}?max-keys=-1", "max-keys", "-1"),
+            ("/{}?list-type=2&continuation-token=x", "continuation-token", None),
+        ],
+    )
     def test_a_wrong_argument_is_named(self, raw, known, path, name, value):
         answer = raw("GET", path.format(known))
-        assert (answer.status, *elements(answer, "Code", "ArgumentName", "ArgumentValue")) == (400, "InvalidArgument", name, value)
+        assert (answer.status, *elements(answer, "Code", "ArgumentName", "ArgumentValue")) == (
+            400,
+            "InvalidArgument",
+            name,
+            value,
+        )
 
     def test_a_wrong_header_is_named(self, raw, known):
         answer = raw("PUT", f"/{known}/copy", {"x-amz-copy-source": f"{known}/k", "x-amz-metadata-directive": "MAYBE"})
-        assert elements(answer, "Message", "ArgumentName", "ArgumentValue") == ("Unknown metadata directive.", "x-amz-metadata-directive", "MAYBE")
+        assert elements(answer, "Message", "ArgumentName", "ArgumentValue") == (
+            "Unknown metadata directive.",
+            "x-amz-metadata-directive",
+            "MAYBE",
+        )
         answer = raw("PUT", f"/{known}/k", {"If-None-Match": '"etag"'}, b"x")
         assert (answer.status, *elements(answer, "Code", "Header")) == (501, "NotImplemented", "If-None-Match")
 
@@ -41,17 +56,29 @@ class TestErrors:
 
     def test_invalid_parts_are_described(self, raw, s3, known):
         upload = s3.create_multipart_upload(Bucket=known, Key="parts")["UploadId"]
-        etags = [s3.upload_part(Bucket=known, Key="parts", UploadId=upload, PartNumber=number, Body=b"small")["ETag"].strip('"') for number in (2, 3)]
+        etags = [
+            s3.upload_part(Bucket=known, Key="parts", UploadId=upload, PartNumber=number, Body=b"small")["ETag"].strip(
+                '"'
+            )
+            for number in (2, 3)
+        ]
 
         def refusal(*parts):
-            listed = "".join(f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>" for number, etag in parts)
+            listed = "".join(
+                f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>" for number, etag in parts
+            )
             document = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>"
             return raw("POST", f"/{known}/parts?uploadId={upload}", body=document.encode())
 
         answer = refusal((2, etags[0]), (3, etags[1]))
         returned = elements(answer, "Code", "ProposedSize", "MinSizeAllowed", "PartNumber", "ETag")
         assert returned == ("EntityTooSmall", "5", "5242880", "2", etags[0])
-        assert elements(refusal((9, "abc")), "Code", "UploadId", "PartNumber", "ETag") == ("InvalidPart", upload, "9", "abc")
+        assert elements(refusal((9, "abc")), "Code", "UploadId", "PartNumber", "ETag") == (
+            "InvalidPart",
+            upload,
+            "9",
+            "abc",
+        )
         assert elements(refusal((3, etags[1]), (2, etags[0])), "Code", "UploadId") == ("InvalidPartOrder", upload)
 
     def test_restore_is_refused_outside_of_archives(self, s3, known):
@@ -83,18 +110,51 @@ class TestErrors:
 MISPLACED = {"x-amz-copy-source": "bucket/key"}
 
 
-@pytest.mark.parametrize("method, path, named, code, message", [
-    ("GET", "/k?uploads", {}, "InvalidRequest", "Key is not expected for the GET method ?uploads subresource"),
-    ("GET", "/k?versions", {}, "InvalidRequest", "There is no such thing as the ?versions sub-resource for a key"),
-    ("GET", "/k", MISPLACED, "InvalidArgument", "You can only specify a copy source header for copy requests."),
-    ("DELETE", "/k", MISPLACED, "InvalidArgument", "You can only specify a copy source header for copy requests."),
-    ("GET", "?start-after=a", {}, "InvalidArgument", "startAfter only supported in REST.GET.BUCKET with list-type=2"),
-    ("GET", "?continuation-token=a", {}, "InvalidArgument", "continuation-token only supported in REST.GET.BUCKET with list-type=2"),
-    ("PUT", "/k?partNumber=1", {}, "InvalidArgument", "This operation does not accept partNumber without uploadId"),
-    ("POST", "/k?uploads", {"x-amz-checksum-type": "other"}, "InvalidRequest", "Value for x-amz-checksum-type header is invalid."),
-    ("POST", "/k?uploads", {"x-amz-checksum-algorithm": "crc32", "x-amz-checksum-type": "other"}, "InvalidRequest", "Value for x-amz-checksum-type header is invalid."),
-    ("POST", "/k?uploads", {"x-amz-checksum-algorithm": "sha1", "x-amz-checksum-type": "full_object"}, "InvalidRequest", "The FULL_OBJECT checksum type cannot be used with the sha1 checksum algorithm."),
-])
+@pytest.mark.parametrize(
+    "method, path, named, code, message",
+    [
+        ("GET", "/k?uploads", {}, "InvalidRequest", "Key is not expected for the GET method ?uploads subresource"),
+        ("GET", "/k?versions", {}, "InvalidRequest", "There is no such thing as the ?versions sub-resource for a key"),
+        ("GET", "/k", MISPLACED, "InvalidArgument", "You can only specify a copy source header for copy requests."),
+        ("DELETE", "/k", MISPLACED, "InvalidArgument", "You can only specify a copy source header for copy requests."),
+        (
+            "GET",
+            "?start-after=a",
+            {},
+            "InvalidArgument",
+            "startAfter only supported in REST.GET.BUCKET with list-type=2",
+        ),
+        (
+            "GET",
+            "?continuation-token=a",
+            {},
+            "InvalidArgument",
+            "continuation-token only supported in REST.GET.BUCKET with list-type=2",
+        ),
+        ("PUT", "/k?partNumber=1", {}, "InvalidArgument", "This operation does not accept partNumber without uploadId"),
+        (
+            "POST",
+            "/k?uploads",
+            {"x-amz-checksum-type": "other"},
+            "InvalidRequest",
+            "Value for x-amz-checksum-type header is invalid.",
+        ),
+        (
+            "POST",
+            "/k?uploads",
+            {"x-amz-checksum-algorithm": "crc32", "x-amz-checksum-type": "other"},
+            "InvalidRequest",
+            "Value for x-amz-checksum-type header is invalid.",
+        ),
+        (
+            "POST",
+            "/k?uploads",
+            {"x-amz-checksum-algorithm": "sha1", "x-amz-checksum-type": "full_object"},
+            "InvalidRequest",
+            "The FULL_OBJECT checksum type cannot be used with the sha1 checksum algorithm.",
+        ),
+    ],
+)
 def test_contradictory_requests_are_refused(raw, bucket, method, path, named, code, message):
     answer = raw(method, f"/{bucket}{path}", named)
     assert (answer.status, answer.code, answer.text("Message")) == (400, code, message)
@@ -116,7 +176,11 @@ class TestWhatIsNotOffered:
     def test_an_annotation_does_not_replace_the_object(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"object")
         call = dict(Bucket=bucket, Key="k", AnnotationName="note")
-        for operation, more in ((s3.put_object_annotation, {"AnnotationPayload": b"note"}), (s3.get_object_annotation, {}), (s3.delete_object_annotation, {})):
+        for operation, more in (
+            (s3.put_object_annotation, {"AnnotationPayload": b"note"}),
+            (s3.get_object_annotation, {}),
+            (s3.delete_object_annotation, {}),
+        ):
             with refused(501, "NotImplemented"):
                 operation(**call, **more)
         assert body(s3.get_object(Bucket=bucket, Key="k")) == b"object"
@@ -127,7 +191,11 @@ class TestWhatIsNotOffered:
         assert status(s3.head_bucket(Bucket=bucket)) == 200
 
     def test_an_unsupported_configuration_gets_501(self, s3, bucket):
-        for call, more in ((s3.get_bucket_abac, {}), (s3.put_bucket_abac, {"AbacStatus": {"Status": "Enabled"}}), (s3.get_bucket_metadata_configuration, {})):
+        for call, more in (
+            (s3.get_bucket_abac, {}),
+            (s3.put_bucket_abac, {"AbacStatus": {"Status": "Enabled"}}),
+            (s3.get_bucket_metadata_configuration, {}),
+        ):
             with refused(501, "NotImplemented"):
                 call(Bucket=bucket, **more)
 
@@ -163,7 +231,10 @@ def test_head_of_a_subresource_is_refused(raw, bucket, name, allowed):
 def test_a_file_name_in_content_disposition_is_kept(raw, s3, bucket, value):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentDisposition=value, ContentType="text/plain")
     answer = raw("GET", f"/{bucket}/k")
-    assert answer.headers["content-disposition"].encode("latin-1").decode() == value and answer.headers["content-type"] == "text/plain"
+    assert (
+        answer.headers["content-disposition"].encode("latin-1").decode() == value
+        and answer.headers["content-type"] == "text/plain"
+    )
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")
     assert raw("HEAD", f"/{bucket}/copy").headers["content-disposition"].encode("latin-1").decode() == value
 
@@ -171,10 +242,14 @@ def test_a_file_name_in_content_disposition_is_kept(raw, s3, bucket, value):
 @pytest.mark.parametrize("sent", ['inline; filename="Grüße"'.encode(), 'inline; filename="Grüße"'.encode("latin-1")])
 def test_a_file_name_in_latin_1_is_kept(s3, bucket, sent):
     import urllib.request
+
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
     named = {"Content-Disposition": sent.decode("latin-1"), "Content-Type": ""}
     assert urllib.request.urlopen(urllib.request.Request(url, b"x", named, method="PUT")).status == 200
-    assert s3.head_object(Bucket=bucket, Key="k")["ContentDisposition"].encode("latin-1").decode() == 'inline; filename="Grüße"'
+    assert (
+        s3.head_object(Bucket=bucket, Key="k")["ContentDisposition"].encode("latin-1").decode()
+        == 'inline; filename="Grüße"'
+    )
 
 
 def test_repeated_metadata_becomes_a_list(s3, bucket, cluster):
@@ -184,6 +259,7 @@ def test_repeated_metadata_becomes_a_list(s3, bucket, cluster):
     import botocore.awsrequest
     import botocore.credentials
     from conftest import KEYS
+
     url = cluster.datacenters["dc-a"]["s3"] + f"/{bucket}/k"
     request = botocore.awsrequest.AWSRequest("PUT", url, headers={"x-amz-meta-a": "1"}, data=b"x")
     request.headers["x-amz-meta-a"] = "2"  # a second value for the same name

@@ -34,7 +34,14 @@ def test_a_refused_head_has_a_status_and_no_body(raw, thing):
 def test_a_changed_path_is_refused(raw, thing, bucket):
     answer = raw("GET", thing)
     assert answer.status == 200
-    answer = raw("GET", thing, after={"Authorization": "AWS4-HMAC-SHA256 Credential=ANNANNANNANNANNANNAN/20990101/dc-a/s3/aws4_request, SignedHeaders=host, Signature=" + "0" * 64})
+    answer = raw(
+        "GET",
+        thing,
+        after={
+            "Authorization": "AWS4-HMAC-SHA256 Credential=ANNANNANNANNANNANNAN/20990101/dc-a/s3/aws4_request, SignedHeaders=host, Signature="
+            + "0" * 64
+        },
+    )
     assert answer.status in (400, 403)
 
 
@@ -43,17 +50,40 @@ def test_an_added_amz_header_is_refused(raw, thing):
     assert (answer.status, answer.code) == (403, "AccessDenied")
 
 
-@pytest.mark.parametrize("value, statuses", [("", (403,)), ("AWS4-HMAC-SHA256", (400, 403)), ("nonsense", (400,)), ("AWS AKIA", (400,)), ("Bearer token", (400,)),
-    ("AWS4-HMAC-SHA256 Credential=a", (400, 403)), ("AWS4-HMAC-SHA256 Credential=a/b/c, SignedHeaders=host, Signature=x", (400, 403)), ("\x07", (400, 403)), ("Basic YTpi", (400,))])
+@pytest.mark.parametrize(
+    "value, statuses",
+    [
+        ("", (403,)),
+        ("AWS4-HMAC-SHA256", (400, 403)),
+        ("nonsense", (400,)),
+        ("AWS AKIA", (400,)),
+        ("Bearer token", (400,)),
+        ("AWS4-HMAC-SHA256 Credential=a", (400, 403)),
+        ("AWS4-HMAC-SHA256 Credential=a/b/c, SignedHeaders=host, Signature=x", (400, 403)),
+        ("\x07", (400, 403)),
+        ("Basic YTpi", (400,)),
+    ],
+)
 def test_an_invalid_authorization_is_refused(raw, thing, value, statuses):
     answer = raw("GET", thing, after={"Authorization": value})
-    assert answer.status in statuses and answer.code in ("AccessDenied", "InvalidArgument", "InvalidRequest", "AuthorizationHeaderMalformed"), answer.body
+    assert answer.status in statuses and answer.code in (
+        "AccessDenied",
+        "InvalidArgument",
+        "InvalidRequest",
+        "AuthorizationHeaderMalformed",
+    ), answer.body
 
 
-@pytest.mark.parametrize("scope, words", [
-    ("{day}/dc-a/ec2/aws4_request", 'incorrect service "ec2"'), ("{day}/dc-a/s3/aws5_request", 'incorrect terminal "aws5_request"'),
-    ("20200101/dc-a/s3/aws4_request", 'Invalid credential date "20200101"'), ("{day}/s3/aws4_request", "the Credential is mal-formed"),
-    (None, "requires three components")])
+@pytest.mark.parametrize(
+    "scope, words",
+    [
+        ("{day}/dc-a/ec2/aws4_request", 'incorrect service "ec2"'),
+        ("{day}/dc-a/s3/aws5_request", 'incorrect terminal "aws5_request"'),
+        ("20200101/dc-a/s3/aws4_request", 'Invalid credential date "20200101"'),
+        ("{day}/s3/aws4_request", "the Credential is mal-formed"),
+        (None, "requires three components"),
+    ],
+)
 def test_a_signature_for_another_scope_is_refused(raw, thing, scope, words):
     day = datetime.datetime.now(datetime.timezone.utc).strftime("%Y%m%d")
     credential = f"Credential={KEYS['ann'][0]}/{scope.format(day=day)}, " if scope else ""
@@ -78,9 +108,18 @@ def test_an_invalid_date_is_refused(raw, thing, value):
     assert answer.status == 403, answer.body
 
 
-@pytest.mark.parametrize("shift", [datetime.timedelta(hours=-1), datetime.timedelta(hours=1), datetime.timedelta(days=-3650), datetime.timedelta(days=3650)])
+@pytest.mark.parametrize(
+    "shift",
+    [
+        datetime.timedelta(hours=-1),
+        datetime.timedelta(hours=1),
+        datetime.timedelta(days=-3650),
+        datetime.timedelta(days=3650),
+    ],
+)
 def test_a_wrong_clock_is_refused(cluster, raw, thing, monkeypatch, shift):
     import botocore.auth
+
     moment = datetime.datetime.now(datetime.timezone.utc) + shift
     monkeypatch.setattr(botocore.auth, "get_current_datetime", lambda *_, **__: moment.replace(tzinfo=None))
     answer = raw("GET", thing)
@@ -90,8 +129,15 @@ def test_a_wrong_clock_is_refused(cluster, raw, thing, monkeypatch, shift):
 def test_any_region_is_accepted(clients, thing, cluster):
     import boto3
     from botocore.config import Config
-    client = boto3.client("s3", endpoint_url=cluster.datacenters["dc-a"]["s3"], region_name="us-east-1", aws_access_key_id=KEYS["ann"][0],
-                          aws_secret_access_key=KEYS["ann"][1], config=Config(s3={"addressing_style": "path"}))
+
+    client = boto3.client(
+        "s3",
+        endpoint_url=cluster.datacenters["dc-a"]["s3"],
+        region_name="us-east-1",
+        aws_access_key_id=KEYS["ann"][0],
+        aws_secret_access_key=KEYS["ann"][1],
+        config=Config(s3={"addressing_style": "path"}),
+    )
     assert status(client.get_object(Bucket=thing.split("/")[1], Key="k")) == 200
 
 
@@ -152,24 +198,40 @@ class TestPresigned:
     def test_a_copy_with_conditions_in_the_query(self, raw, s3, bucket):
         etag = urllib.parse.quote(s3.put_object(Bucket=bucket, Key="k", Body=b"bytes")["ETag"])
         copy = f"/{bucket}/copy?x-amz-copy-source={bucket}%2Fk"
-        for condition, expected in ((f"if-none-match={etag}", 412), ("if-match=%22other%22", 412), (f"if-match={etag}", 200)):
+        for condition, expected in (
+            (f"if-none-match={etag}", 412),
+            ("if-match=%22other%22", 412),
+            (f"if-match={etag}", 200),
+        ):
             assert raw("PUT", f"{copy}&x-amz-copy-source-{condition}", presign=60).status == expected, condition
 
     def test_content_headers_in_the_query_apply(self, raw, s3, bucket):
         import base64
         import hashlib
+
         digest = urllib.parse.quote(base64.b64encode(hashlib.md5(b"bytes").digest()).decode(), safe="")
         said = f"Content-MD5={digest}&Content-Type=text%2Fplain&Cache-Control=no-store&Content-Disposition=inline&Content-Language=de"
         path = f"/{bucket}/k?{said}"
         assert raw("PUT", path, body=b"other", presign=60).code == "BadDigest"
         assert raw("PUT", path, body=b"bytes", presign=60, after={"Content-Type": "text/html"}).status == 200
         head = s3.head_object(Bucket=bucket, Key="k")
-        assert [head[name] for name in ("ContentType", "CacheControl", "ContentDisposition", "ContentLanguage")] == ["text/plain", "no-store", "inline", "de"]
+        assert [head[name] for name in ("ContentType", "CacheControl", "ContentDisposition", "ContentLanguage")] == [
+            "text/plain",
+            "no-store",
+            "inline",
+            "de",
+        ]
 
     def test_policies_see_headers_in_the_query(self, raw, s3, bucket):
         import json
-        statement = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": f"arn:aws:s3:::{bucket}/*",
-                     "Condition": {"StringEquals": {"s3:x-amz-acl": "public-read"}}}
+
+        statement = {
+            "Effect": "Deny",
+            "Principal": "*",
+            "Action": "s3:PutObject",
+            "Resource": f"arn:aws:s3:::{bucket}/*",
+            "Condition": {"StringEquals": {"s3:x-amz-acl": "public-read"}},
+        }
         s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
         assert raw("PUT", f"/{bucket}/k?x-amz-acl=public-read", body=b"x", presign=60).status == 403
         assert raw("PUT", f"/{bucket}/k?x-amz-acl=private", body=b"x", presign=60).status == 200
@@ -180,10 +242,14 @@ class TestPresigned:
         copy = f"/{own}/copy?x-amz-copy-source={bucket}%2Fk"
         assert raw("PUT", copy, user="bob", presign=60).status == 403
         s3.put_object_acl(Bucket=bucket, Key="k", ACL="authenticated-read")
-        assert raw("PUT", copy, user="bob", presign=60).status == 200 and body(bob.get_object(Bucket=own, Key="copy")) == b"bytes"
+        assert (
+            raw("PUT", copy, user="bob", presign=60).status == 200
+            and body(bob.get_object(Bucket=own, Key="copy")) == b"bytes"
+        )
 
     def test_an_expired_url_is_refused(self, raw, thing, monkeypatch):
         import botocore.auth
+
         moment = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(seconds=120)
         monkeypatch.setattr(botocore.auth, "get_current_datetime", lambda *_, **__: moment.replace(tzinfo=None))
         answer = raw("GET", thing, presign=60)
@@ -219,7 +285,14 @@ class TestPresigned:
 
 def test_an_invalid_signature_does_not_reveal_what_exists(raw, thing, bucket):
     wrong = ("ANNANNANNANNANNANNAN", "wrong")
-    seen = {(answer.status, answer.code) for answer in (raw("GET", thing, user=wrong), raw("GET", f"/{bucket}/nothing", user=wrong), raw("GET", f"/{fresh_name()}/nothing", user=wrong))}
+    seen = {
+        (answer.status, answer.code)
+        for answer in (
+            raw("GET", thing, user=wrong),
+            raw("GET", f"/{bucket}/nothing", user=wrong),
+            raw("GET", f"/{fresh_name()}/nothing", user=wrong),
+        )
+    }
     assert seen == {(403, "SignatureDoesNotMatch")}
 
 
@@ -234,9 +307,15 @@ def test_missing_objects_are_hidden_from_callers_who_may_not_list(bob, nobody, t
 
 def test_a_signature_may_use_the_date_header(raw, thing):
     import email.utils
+
     answer = raw("GET", thing, {"Date": email.utils.formatdate(usegmt=True)})
     assert answer.status == 200 and answer.body == b"bytes"
-    assert raw("GET", thing, {"Date": email.utils.formatdate(usegmt=True)}, after={"Date": "Sat, 01 Jan 2000 00:00:00 GMT"}).status == 403
+    assert (
+        raw(
+            "GET", thing, {"Date": email.utils.formatdate(usegmt=True)}, after={"Date": "Sat, 01 Jan 2000 00:00:00 GMT"}
+        ).status
+        == 403
+    )
 
 
 class TestVersion2:
@@ -248,9 +327,19 @@ class TestVersion2:
         from botocore.config import Config
 
         def make(version=None, keys=KEYS["ann"], token=None):
-            config = Config(signature_version=version, s3={"addressing_style": "path"}, retries={"total_max_attempts": 1})
-            return boto3.client("s3", endpoint_url=cluster.datacenters["dc-a"]["s3"], region_name="us-east-1", config=config,
-                                aws_access_key_id=keys[0], aws_secret_access_key=keys[1], aws_session_token=token)
+            config = Config(
+                signature_version=version, s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}
+            )
+            return boto3.client(
+                "s3",
+                endpoint_url=cluster.datacenters["dc-a"]["s3"],
+                region_name="us-east-1",
+                config=config,
+                aws_access_key_id=keys[0],
+                aws_secret_access_key=keys[1],
+                aws_session_token=token,
+            )
+
         return make
 
     def fetch(self, url, method="GET", data=None, headers=None):
@@ -258,14 +347,19 @@ class TestVersion2:
 
     def test_presigned_urls(self, client, s3, bucket):
         sign = client().generate_presigned_url
-        put = sign("put_object", Params=dict(Bucket=bucket, Key="a b/ü+", Metadata={"a": "1 2"}, ContentType="text/x", ACL="public-read"))
+        put = sign(
+            "put_object",
+            Params=dict(Bucket=bucket, Key="a b/ü+", Metadata={"a": "1 2"}, ContentType="text/x", ACL="public-read"),
+        )
         assert "Signature=" in put and "X-Amz-" not in put
         assert self.fetch(put, "PUT", b"bytes")[0] == 200
         head = s3.head_object(Bucket=bucket, Key="a b/ü+")
         assert (head["ContentType"], head["Metadata"]) == ("text/x", {"a": "1 2"})
         named = dict(Bucket=bucket, Key="a b/ü+")
         assert self.fetch(sign("get_object", Params=named)) == (200, b"bytes")
-        got = urllib.request.urlopen(sign("get_object", Params={**named, "ResponseContentType": "a/b;c=d e", "ResponseCacheControl": "x"}))
+        got = urllib.request.urlopen(
+            sign("get_object", Params={**named, "ResponseContentType": "a/b;c=d e", "ResponseCacheControl": "x"})
+        )
         assert (got.headers["content-type"], got.headers["cache-control"]) == ("a/b;c=d e", "x")
         assert self.fetch(sign("list_objects", Params=dict(Bucket=bucket, Prefix="a")))[0] == 200
         assert self.fetch(sign("get_object_tagging", Params=named))[0] == 200
@@ -273,14 +367,22 @@ class TestVersion2:
 
     def test_signed_requests(self, client, bucket):
         old = client("s3")
-        old.put_object(Bucket=bucket, Key="k", Body=b"bytes", Metadata={"a": "1"}, ContentType="text/x", ContentDisposition="é.pdf")
+        old.put_object(
+            Bucket=bucket, Key="k", Body=b"bytes", Metadata={"a": "1"}, ContentType="text/x", ContentDisposition="é.pdf"
+        )
         old.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")
         assert body(old.get_object(Bucket=bucket, Key="copy", Range="bytes=1-2")) == b"yt"
         upload = old.create_multipart_upload(Bucket=bucket, Key="m")["UploadId"]
         part = old.upload_part(Bucket=bucket, Key="m", UploadId=upload, PartNumber=1, Body=b"part")["ETag"]
-        old.complete_multipart_upload(Bucket=bucket, Key="m", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part}]})
+        old.complete_multipart_upload(
+            Bucket=bucket, Key="m", UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": part}]}
+        )
         old.put_object_tagging(Bucket=bucket, Key="m", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
-        assert [entry["Key"] for entry in old.list_objects_v2(Bucket=bucket, Prefix="")["Contents"]] == ["copy", "k", "m"]
+        assert [entry["Key"] for entry in old.list_objects_v2(Bucket=bucket, Prefix="")["Contents"]] == [
+            "copy",
+            "k",
+            "m",
+        ]
         deleted = old.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "copy"}, {"Key": "m"}]})
         assert len(deleted["Deleted"]) == 2 and not deleted.get("Errors")
 
@@ -290,6 +392,7 @@ class TestVersion2:
         with refused(403, "InvalidAccessKeyId"):
             client("s3", ("NOSUCHKEYNOSUCHKEYXX", "wrong")).list_objects(Bucket=bucket)
         import botocore.auth
+
         monkeypatch.setattr(botocore.auth, "formatdate", lambda **_: "Sat, 01 Jan 2000 00:00:00 GMT")
         with refused(403, "RequestTimeTooSkewed"):
             client("s3").list_objects(Bucket=bucket)
@@ -300,8 +403,17 @@ class TestVersion2:
         url = client().generate_presigned_url("get_object", Params=dict(Bucket=bucket, Key="k"))
         expired = client().generate_presigned_url("get_object", Params=dict(Bucket=bucket, Key="k"), ExpiresIn=-5)
         assert self.fetch(expired)[0] == 403 and b"Request has expired" in self.fetch(expired)[1]
-        changes = [url.replace("/k?", "/other?"), url + "&acl", url + "&versionId=null", url + "&response-content-type=text/html", url + "&x-amz-acl=private",
-                   url.replace("Expires=", "Expires=9"), url.replace("Signature=", "Signature=A"), url.replace("Expires=", "x="), url + "&publicAccessBlock"]
+        changes = [
+            url.replace("/k?", "/other?"),
+            url + "&acl",
+            url + "&versionId=null",
+            url + "&response-content-type=text/html",
+            url + "&x-amz-acl=private",
+            url.replace("Expires=", "Expires=9"),
+            url.replace("Signature=", "Signature=A"),
+            url.replace("Expires=", "x="),
+            url + "&publicAccessBlock",
+        ]
         for changed in changes:
             assert self.fetch(changed)[0] == 403, changed
         assert self.fetch(url, "DELETE")[0] == 403 and self.fetch(url, headers={"x-amz-meta-a": "1"})[0] == 403
@@ -311,21 +423,37 @@ class TestVersion2:
 
     def test_requests_of_a_session(self, client, cluster, bucket):
         import boto3
-        sts = boto3.client("sts", endpoint_url=cluster.datacenters["dc-a"]["s3"], region_name="dc-a", aws_access_key_id=KEYS["ann"][0], aws_secret_access_key=KEYS["ann"][1])
+
+        sts = boto3.client(
+            "sts",
+            endpoint_url=cluster.datacenters["dc-a"]["s3"],
+            region_name="dc-a",
+            aws_access_key_id=KEYS["ann"][0],
+            aws_secret_access_key=KEYS["ann"][1],
+        )
         keys = sts.get_session_token()["Credentials"]
         pair = (keys["AccessKeyId"], keys["SecretAccessKey"])
         client("s3", pair, keys["SessionToken"]).put_object(Bucket=bucket, Key="k", Body=b"bytes")
-        url = client(None, pair, keys["SessionToken"]).generate_presigned_url("get_object", Params=dict(Bucket=bucket, Key="k"))
+        url = client(None, pair, keys["SessionToken"]).generate_presigned_url(
+            "get_object", Params=dict(Bucket=bucket, Key="k")
+        )
         assert self.fetch(url) == (200, b"bytes")
         with refused(403, "InvalidAccessKeyId"):
             client("s3", pair).get_object(Bucket=bucket, Key="k")
 
     def test_policies_see_the_signature_version(self, client, s3, bucket):
         import json
+
         s3.put_object(Bucket=bucket, Key="k", Body=b"bytes")
 
         def deny(key, value):
-            statement = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*", "Condition": {"StringEquals": {key: value}}}
+            statement = {
+                "Effect": "Deny",
+                "Principal": "*",
+                "Action": "s3:GetObject",
+                "Resource": f"arn:aws:s3:::{bucket}/*",
+                "Condition": {"StringEquals": {key: value}},
+            }
             s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
             url = client().generate_presigned_url("get_object", Params=dict(Bucket=bucket, Key="k"))
             named = dict(Bucket=bucket, Key="k")

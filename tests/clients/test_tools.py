@@ -30,7 +30,14 @@ def clean_environment():
 
 
 def run(*words, env=None, check=True, timeout=170, sent=None):
-    done = subprocess.run([str(word) for word in words], input=sent, capture_output=True, text=True, env={**clean_environment(), **(env or {})}, timeout=timeout)
+    done = subprocess.run(
+        [str(word) for word in words],
+        input=sent,
+        capture_output=True,
+        text=True,
+        env={**clean_environment(), **(env or {})},
+        timeout=timeout,
+    )
     if check:
         assert done.returncode == 0, f"{words}: {done.stdout[-2000:]} {done.stderr[-2000:]}"
     return done
@@ -39,7 +46,13 @@ def run(*words, env=None, check=True, timeout=170, sent=None):
 @pytest.fixture
 def tree(tmp_path):
     root = tmp_path / "tree"
-    for name, size in (("a.txt", 10), ("empty", 0), ("sub/ü b+c.bin", 100_000), ("sub/deep/large.bin", 17 * MIB), ("sub/%41", 5)):
+    for name, size in (
+        ("a.txt", 10),
+        ("empty", 0),
+        ("sub/ü b+c.bin", 100_000),
+        ("sub/deep/large.bin", 17 * MIB),
+        ("sub/%41", 5),
+    ):
         path = root / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes((name.encode() * (size // len(name.encode()) + 1))[:size])
@@ -54,8 +67,13 @@ def same(left, right):
 
 @pytest.fixture(scope="module")
 def keys():
-    return {"AWS_ACCESS_KEY_ID": KEYS["ann"][0], "AWS_SECRET_ACCESS_KEY": KEYS["ann"][1], "AWS_DEFAULT_REGION": "dc-a", "AWS_CONFIG_FILE": "/nonexistent",
-            "AWS_EC2_METADATA_DISABLED": "true"}
+    return {
+        "AWS_ACCESS_KEY_ID": KEYS["ann"][0],
+        "AWS_SECRET_ACCESS_KEY": KEYS["ann"][1],
+        "AWS_DEFAULT_REGION": "dc-a",
+        "AWS_CONFIG_FILE": "/nonexistent",
+        "AWS_EC2_METADATA_DISABLED": "true",
+    }
 
 
 class TestAws:
@@ -84,7 +102,9 @@ class TestAws:
     @pytest.mark.slow
     def test_an_upload_of_five_gibibytes(self, cluster, keys, bucket, tmp_path):
         def copy(source, target, datacenter):
-            self.aws(cluster, keys, "s3", "cp", source, target, "--only-show-errors", datacenter=datacenter, timeout=3000)
+            self.aws(
+                cluster, keys, "s3", "cp", source, target, "--only-show-errors", datacenter=datacenter, timeout=3000
+            )
 
         five_gibibytes(cluster, f"s3://{bucket}/large", tmp_path / "large", copy)
 
@@ -110,15 +130,28 @@ def five_gibibytes(cluster, address, path, copy):
         while piece := file.read(8 * MIB):
             back.update(piece)
     peak = cluster.memory_peak()
-    print(f"up {up - started:.0f} s, replicated after {settled - up:.0f} s more, back {down - settled:.0f} s, peak {peak / MIB:.0f} MiB")
+    print(
+        f"up {up - started:.0f} s, replicated after {settled - up:.0f} s more, back {down - settled:.0f} s, peak {peak / MIB:.0f} MiB"
+    )
     assert back.digest() == digest.digest() and peak < GIB
 
 
 class TestS3cmd:
     def s3cmd(self, cluster, *words, datacenter="dc-a", **more):
         host = cluster.datacenters[datacenter]["s3"].removeprefix("http://")
-        return run(tool("s3cmd"), "--no-ssl", f"--host={host}", f"--host-bucket={host}", f"--access_key={KEYS['ann'][0]}", f"--secret_key={KEYS['ann'][1]}",
-                   "--config=/dev/null", f"--region={datacenter}", "--multipart-chunk-size-mb=5", *words, **more)
+        return run(
+            tool("s3cmd"),
+            "--no-ssl",
+            f"--host={host}",
+            f"--host-bucket={host}",
+            f"--access_key={KEYS['ann'][0]}",
+            f"--secret_key={KEYS['ann'][1]}",
+            "--config=/dev/null",
+            f"--region={datacenter}",
+            "--multipart-chunk-size-mb=5",
+            *words,
+            **more,
+        )
 
     def test_a_directory_is_synced_both_ways(self, cluster, tree, tmp_path):
         name = fresh_name()
@@ -138,7 +171,9 @@ class TestS3cmd:
     def test_an_upload_of_five_gibibytes(self, cluster, tmp_path):
         def copy(source, target, datacenter):
             word = "put" if datacenter == "dc-a" else "get"
-            self.s3cmd(cluster, word, "--multipart-chunk-size-mb=64", source, target, datacenter=datacenter, timeout=3000)
+            self.s3cmd(
+                cluster, word, "--multipart-chunk-size-mb=64", source, target, datacenter=datacenter, timeout=3000
+            )
 
         name = fresh_name()
         self.s3cmd(cluster, "mb", f"s3://{name}")
@@ -149,9 +184,17 @@ class TestS3cmd:
 
 class TestRclone:
     def rclone(self, cluster, *words, datacenter="dc-a", **more):
-        env = {"RCLONE_CONFIG": "/nonexistent", "RCLONE_CONFIG_M_TYPE": "s3", "RCLONE_CONFIG_M_PROVIDER": "Other", "RCLONE_CONFIG_M_ENDPOINT": cluster.datacenters[datacenter]["s3"],
-               "RCLONE_CONFIG_M_ACCESS_KEY_ID": KEYS["ann"][0], "RCLONE_CONFIG_M_SECRET_ACCESS_KEY": KEYS["ann"][1], "RCLONE_CONFIG_M_REGION": datacenter,
-               "RCLONE_CONFIG_M_UPLOAD_CUTOFF": "5M", "RCLONE_CONFIG_M_CHUNK_SIZE": "5M"}
+        env = {
+            "RCLONE_CONFIG": "/nonexistent",
+            "RCLONE_CONFIG_M_TYPE": "s3",
+            "RCLONE_CONFIG_M_PROVIDER": "Other",
+            "RCLONE_CONFIG_M_ENDPOINT": cluster.datacenters[datacenter]["s3"],
+            "RCLONE_CONFIG_M_ACCESS_KEY_ID": KEYS["ann"][0],
+            "RCLONE_CONFIG_M_SECRET_ACCESS_KEY": KEYS["ann"][1],
+            "RCLONE_CONFIG_M_REGION": datacenter,
+            "RCLONE_CONFIG_M_UPLOAD_CUTOFF": "5M",
+            "RCLONE_CONFIG_M_CHUNK_SIZE": "5M",
+        }
         return run(tool("rclone"), *words, env=env, **more)
 
     def test_a_directory_is_synced_and_checked(self, cluster, tree, tmp_path):
@@ -171,8 +214,14 @@ class TestRclone:
 
 class TestRestic:
     def restic(self, cluster, name, *words, datacenter="dc-a", cache, **more):
-        env = {"AWS_ACCESS_KEY_ID": KEYS["ann"][0], "AWS_SECRET_ACCESS_KEY": KEYS["ann"][1], "RESTIC_PASSWORD": "password", "AWS_DEFAULT_REGION": datacenter,
-               "RESTIC_REPOSITORY": f"s3:{cluster.datacenters[datacenter]['s3']}/{name}", "RESTIC_CACHE_DIR": str(cache)}
+        env = {
+            "AWS_ACCESS_KEY_ID": KEYS["ann"][0],
+            "AWS_SECRET_ACCESS_KEY": KEYS["ann"][1],
+            "RESTIC_PASSWORD": "password",
+            "AWS_DEFAULT_REGION": datacenter,
+            "RESTIC_REPOSITORY": f"s3:{cluster.datacenters[datacenter]['s3']}/{name}",
+            "RESTIC_CACHE_DIR": str(cache),
+        }
         return run(tool("restic"), *words, env=env, **more)
 
     def test_a_backup_is_restored_in_another_datacenter(self, cluster, tree, tmp_path):
@@ -184,7 +233,16 @@ class TestRestic:
         self.restic(cluster, name, "check", "--read-data", cache=cache)
         cluster.settle()
         self.restic(cluster, name, "check", "--read-data", datacenter="dc-b", cache=tmp_path / "other")
-        self.restic(cluster, name, "restore", "latest", "--target", tmp_path / "back", datacenter="dc-b", cache=tmp_path / "other")
+        self.restic(
+            cluster,
+            name,
+            "restore",
+            "latest",
+            "--target",
+            tmp_path / "back",
+            datacenter="dc-b",
+            cache=tmp_path / "other",
+        )
         same(tree, tmp_path / "back" / tree.relative_to("/"))
         self.restic(cluster, name, "forget", "--keep-last", "1", "--prune", datacenter="dc-b", cache=tmp_path / "other")
         cluster.settle()
@@ -193,7 +251,16 @@ class TestRestic:
 
 class TestCurl:
     def test_signed_requests(self, cluster, bucket, tmp_path):
-        curl = [tool("curl"), "-fsS", "--aws-sigv4", "aws:amz:dc-a:s3", "-u", ":".join(KEYS["ann"]), "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+        curl = [
+            tool("curl"),
+            "-fsS",
+            "--aws-sigv4",
+            "aws:amz:dc-a:s3",
+            "-u",
+            ":".join(KEYS["ann"]),
+            "-H",
+            "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+        ]
         (tmp_path / "file").write_bytes(b"by curl" * 1000)
         url = f"{cluster.datacenters['dc-a']['s3']}/{bucket}/k"
         run(*curl, "-T", tmp_path / "file", url)
@@ -208,4 +275,9 @@ class TestCurl:
         put = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
         (tmp_path / "file").write_bytes(b"presigned")
         run(tool("curl"), "-fsS", "-T", tmp_path / "file", put)
-        assert run(tool("curl"), "-fsS", s3.generate_presigned_url("get_object", Params={"Bucket": bucket, "Key": "k"})).stdout == "presigned"
+        assert (
+            run(
+                tool("curl"), "-fsS", s3.generate_presigned_url("get_object", Params={"Bucket": bucket, "Key": "k"})
+            ).stdout
+            == "presigned"
+        )

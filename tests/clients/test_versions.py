@@ -125,7 +125,9 @@ class TestNull:
         upload = s3.create_multipart_upload(Bucket=versioned, Key="k")["UploadId"]
         etag = s3.upload_part(Bucket=versioned, Key="k", UploadId=upload, PartNumber=1, Body=b"1")["ETag"]
         parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
-        assert "VersionId" not in s3.complete_multipart_upload(Bucket=versioned, Key="k", UploadId=upload, MultipartUpload=parts)
+        assert "VersionId" not in s3.complete_multipart_upload(
+            Bucket=versioned, Key="k", UploadId=upload, MultipartUpload=parts
+        )
         assert s3.head_object(Bucket=versioned, Key="k")["VersionId"] == "null"
 
     def test_a_suspended_delete_leaves_a_null_marker(self, s3, versioned):
@@ -189,7 +191,9 @@ class Model:
             wanted = [(key, version, at == 0, data is None) for at, (version, data) in enumerate(rows)]
             seen = [(*entry, False) for entry in versions(listed)] + [(*entry, True) for entry in markers(listed)]
             assert sorted(entry for entry in seen if entry[0] == key) == sorted(wanted)
-            assert [entry[1] for entry in versions(listed) if entry[0] == key] == [version for version, data in rows if data is not None]
+            assert [entry[1] for entry in versions(listed) if entry[0] == key] == [
+                version for version, data in rows if data is not None
+            ]
             if rows and rows[0][1] is not None:
                 assert body(self.s3.get_object(Bucket=self.bucket, Key=key)) == rows[0][1]
             else:
@@ -214,7 +218,9 @@ class TestDeleteObjects:
         answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k"}]})["Deleted"][0]
         marker = answer["DeleteMarkerVersionId"]
         assert answer["DeleteMarker"] is True and "VersionId" not in answer
-        answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": marker}]})["Deleted"][0]
+        answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": marker}]})[
+            "Deleted"
+        ][0]
         assert answer == {"Key": "k", "VersionId": marker, "DeleteMarker": True, "DeleteMarkerVersionId": marker}
         assert body(s3.get_object(Bucket=versioned, Key="k", VersionId=second)) == b"2"
 
@@ -226,7 +232,9 @@ class TestDeleteObjects:
 class TestListing:
     @pytest.fixture
     def several(self, s3, versioned):
-        return versioned, {key: [put(s3, versioned, b"x", key) for _ in range(2)][::-1] for key in ("a", "b/1", "b/2", "c")}
+        return versioned, {
+            key: [put(s3, versioned, b"x", key) for _ in range(2)][::-1] for key in ("a", "b/1", "b/2", "c")
+        }
 
     def test_pages_of_one_entry(self, s3, several):
         bucket, ids = several
@@ -270,7 +278,9 @@ class TestListing:
         seen, at = [], {}
         for _ in range(20):
             page = s3.list_object_versions(Bucket=bucket, MaxKeys=1, Delimiter="/", **at)
-            seen += [entry["Key"] for entry in page.get("Versions", [])] + [entry["Prefix"] for entry in page.get("CommonPrefixes", [])]
+            seen += [entry["Key"] for entry in page.get("Versions", [])] + [
+                entry["Prefix"] for entry in page.get("CommonPrefixes", [])
+            ]
             if not page["IsTruncated"]:
                 break
             at = {"KeyMarker": page["NextKeyMarker"]}
@@ -281,7 +291,12 @@ class TestListing:
     def test_entries_describe_their_version(self, s3, several):
         bucket, _ = several
         entry = s3.list_object_versions(Bucket=bucket)["Versions"][0]
-        assert entry["Owner"]["ID"] == "ann" and entry["Size"] == 1 and entry["StorageClass"] == "STANDARD" and entry["ETag"]
+        assert (
+            entry["Owner"]["ID"] == "ann"
+            and entry["Size"] == 1
+            and entry["StorageClass"] == "STANDARD"
+            and entry["ETag"]
+        )
 
 
 def test_tags_of_a_version(s3, versioned):

@@ -42,12 +42,18 @@ def test_files_are_objects(cluster, s3, folder):
     listing = dav(cluster, "PROPFIND", f"/dav/{folder}/a/", headers={"Depth": "1"})
     assert listing[0] == 207 and b"b.txt" in listing[1] and b".txt" in listing[1]
     assert dav(cluster, "DELETE", f"/dav/{folder}/a")[0] == 204
-    assert [key["Key"] for key in s3.list_objects_v2(Bucket=folder).get("Contents", []) if not key["Key"].startswith(".meridian/")] == []
+    assert [
+        key["Key"]
+        for key in s3.list_objects_v2(Bucket=folder).get("Contents", [])
+        if not key["Key"].startswith(".meridian/")
+    ] == []
 
 
 def test_a_move_that_fails_or_is_repeated_keeps_its_destination(cluster, s3, bucket, folder):
     def move(source, destination):
-        return dav(cluster, "MOVE", f"/dav/{source}", headers={"Destination": f"{rest_of(cluster)}/dav/{destination}"})[0]
+        return dav(cluster, "MOVE", f"/dav/{source}", headers={"Destination": f"{rest_of(cluster)}/dav/{destination}"})[
+            0
+        ]
 
     s3.put_object(Bucket=folder, Key="old/left", Body=b"left")
     s3.put_object(Bucket=bucket, Key="other", Body=b"other")
@@ -87,9 +93,15 @@ def test_rclone(cluster, folder, tmp_path):
     (tmp_path / "in/sub").mkdir(parents=True)
     (tmp_path / "in/sub/a b.txt").write_bytes(b"text" * 3_000_000)
     access_key, secret_key = KEYS["ann"]
-    hidden = subprocess.run(["rclone", "obscure", secret_key], capture_output=True, text=True, check=True).stdout.strip()
+    hidden = subprocess.run(
+        ["rclone", "obscure", secret_key], capture_output=True, text=True, check=True
+    ).stdout.strip()
     remote = f":webdav,url='{rest_of(cluster)}/dav/{folder}',vendor=other,user='{access_key}',pass='{hidden}':"
-    for words in (["copy", tmp_path / "in", remote], ["check", "--download", tmp_path / "in", remote], ["copy", remote, tmp_path / "out"]):
+    for words in (
+        ["copy", tmp_path / "in", remote],
+        ["check", "--download", tmp_path / "in", remote],
+        ["copy", remote, tmp_path / "out"],
+    ):
         done = subprocess.run(["rclone", *map(str, words)], capture_output=True, text=True, timeout=170)
         assert done.returncode == 0, done.stderr
     assert (tmp_path / "out/sub/a b.txt").read_bytes() == b"text" * 3_000_000
