@@ -238,7 +238,8 @@ async fn a_datacenter_heals_by_itself_when_the_command_dies() -> Result<()> {
         let put = b.call(Method::PUT, &path, &[], "x").await;
         put.is_ok_and(|response| response.status == wanted)
     };
-    // A request is forwarded to any node of the home that accepts a connection.
+    // dc-b forwards the write to any node of dc-a that accepts a connection, so a 503 shows that both nodes have closed
+    // their links.
     wait_until("the cut", DEADLINE, async || is(StatusCode::SERVICE_UNAVAILABLE).await).await?;
     running.start_kill()?;
     running.wait().await?;

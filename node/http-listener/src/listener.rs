@@ -42,8 +42,8 @@ use crate::tls::ClientTls;
 
 /// The pause after a failed accept (out of descriptors), to avoid a busy loop.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A connection, or an HTTP/2 stream, that buffers this many bytes accepts no further piece of a body. A slow client
-/// would otherwise hold several pieces.
+/// Once a connection or an HTTP/2 stream has buffered this many bytes, hyper takes no further piece of the response
+/// body. Otherwise a slow client would keep several pieces in memory.
 const BUFFER_SIZE_MAX: usize = 2 * HEAD_SIZE_MAX;
 /// HTTP/2: flow-control windows that keep a long link busy, and pings that detect dead peers.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;

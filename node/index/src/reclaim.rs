@@ -223,6 +223,17 @@ fn chunks_under_key(kv: &dyn KvRead, found: &Reclaimable) -> Result<Vec<ChunkRef
         ReclaimRow::Part { upload, number, .. } => {
             let row: Option<Part> = read(kv, &keys::part(found.bucket, &found.key, *upload, *number))?;
             chunks.extend(row.iter().flat_map(|part| &part.chunks));
+            // The upload may have been completed since, with the second attempt. Large objects have many chunks.
+            let is_near = |chunk: &&ChunkRef| found.chunks().iter().any(|own| own.fid.volume == chunk.fid.volume);
+            let mut add = |object: ObjectVersion| {
+                chunks.extend(object.body().into_iter().flat_map(|body| &body.chunks).filter(is_near));
+            };
+            read(kv, &keys::object_null(found.bucket, &found.key))?.into_iter().for_each(&mut add);
+            let (newest, _) = keys::object_versions(found.bucket, &found.key);
+            scan(kv, &newest, &keys::object_version(found.bucket, &found.key, found.superseding), |row, value| {
+                add(decode(row, value)?);
+                Ok(Step::Next)
+            })?;
         }
     }
     Ok(chunks)

@@ -259,7 +259,9 @@ impl Pieces {
         for chunk in source.chunks {
             let last_length = match &source.key {
                 None => chunk.length,
-                Some(_) => plain_length(chunk.length).ok_or_else(|| damaged("an encrypted chunk has no length"))?,
+                Some(_) => {
+                    plain_length(chunk.length).ok_or_else(|| damaged("an encrypted chunk has an invalid length"))?
+                }
             };
             let (part, index) = places.next(start, chunk.count());
             let span = Span { chunk: *chunk, start, last_length, part, index };
@@ -334,7 +336,8 @@ fn end_of_step(from: u32, step: u32) -> u32 {
     if aligned > from { aligned } else { end }
 }
 
-/// The end of the blocks that contain `from` and at least some of the next `step` bytes.
+/// The end of an encrypted piece. The piece starts with the cipher block that contains `from`, and covers `step /
+/// BLOCK_SIZE` blocks, at least one.
 fn end_of_blocks(from: u32, step: u32) -> u32 {
     let blocks = (step / BLOCK_SIZE).max(1);
     (from / BLOCK_SIZE).saturating_add(blocks).saturating_mul(BLOCK_SIZE)
@@ -427,7 +430,11 @@ impl Inner {
             }
         };
         if bytes.len() != size {
-            return Err(ObjectError::Storage(format!("{} bytes of {:?} where {size} are due", bytes.len(), piece.fid)));
+            return Err(ObjectError::Storage(format!(
+                "read {} bytes of {:?}, expected {size}",
+                bytes.len(),
+                piece.fid
+            )));
         }
         match (&piece.sealed, key) {
             (None, _) => Ok(bytes),

@@ -1,9 +1,11 @@
 //! Lifts write freezes whose coordinator failed, or could not reach the partitions that hold them
 //! (freeze-bucket-everywhere).
 //!
-//! Each node checks write freezes periodically. In the catalog, a node aborts the attempts that it coordinated before
-//! its last restart. The catalog's leader also aborts attempts of other nodes that have lasted for `ABANDONED_AFTER`.
-//! To abort an attempt, its write freeze in the catalog is lifted; without it the attempt can't commit. The leader of a
+//! Each node checks write freezes periodically. An attempt is one try to delete a bucket or to move its home. A node
+//! aborts the attempts that it coordinated before its last restart. The catalog's leader also aborts attempts of other
+//! nodes that have lasted for `ABANDONED_AFTER`.
+//! An attempt can commit only while it holds its write freeze in the catalog, so lifting that freeze aborts it. The
+//! leader of a
 //! frozen partition asks the attempt's datacenter for the outcome, and lifts the write freeze when the attempt is over.
 //! So lifting a write freeze needs no notification, and does not rely on clocks. The write freezes of a deleted bucket
 //! are permanent: the partition records this once, and later rounds skip them.

@@ -58,7 +58,7 @@ impl Objects {
 }
 
 impl Inner {
-    /// A page without the objects that exist only in the store that the bucket is imported from.
+    /// A page from this datacenter's index only. During an import, it omits objects that are not copied yet.
     pub(crate) async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
         let limit = request.limit;
         let views = self.read_all().await?;

@@ -53,7 +53,7 @@ impl Objects {
         Ok(rows)
     }
 
-    /// Every active row of users, groups of accounts, roles and policies.
+    /// The active rows of all users, IAM groups, roles and policies, in all accounts.
     ///
     /// # Errors
     /// `Unavailable`.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_index::{IndexError, LiveChunks, ReclaimName, Reclaimable, Superseded, queries};
+use meridian_index::{ChunkRef, IndexError, LiveChunks, ReclaimName, Reclaimable, Superseded, queries};
 use meridian_replicator::FinishedReads;
 use meridian_store::GroupView;
 use meridian_types::{FeatureLevel, Fid, Incarnation, NeedleKey, PartitionId, Timestamp, VolumeId};
@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use crate::driver::{Inner, Replication};
 use crate::human_format::short_duration;
 use crate::log_cuts;
-use crate::reclaim_pace::ReclaimPace;
+use crate::reclaim_pace::{ReclaimPace, Speed};
 use crate::report::own_report;
 
 /// From this level on every node understands the commands that reclaim needs.
@@ -53,9 +53,11 @@ const LOG_ENTRIES_KEPT: u64 = 1024;
 const TRIMS_IN_ROUND_MAX: usize = 16;
 /// The most commands to one partition in one round that count its rows for the usage of buckets.
 const COUNTS_IN_ROUND_MAX: usize = 64;
-/// The space of removed rows is freed after this many rows, or on an idle node after this time.
+/// The space of removed rows is freed after this many rows, or after this time if there are fewer.
 const COMPACT_AFTER_ENTRIES: u64 = 100_000;
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
+/// The same time while clients send requests and the disk has room.
+const COMPACT_INTERVAL_BUSY: Duration = Duration::from_secs(900);
 /// A lag of stable-data above this is given as the reason for waiting.
 const LAG_MS_SHOWN: u64 = 20_000;
 
@@ -118,21 +120,23 @@ impl ReclaimState {
 struct Queue {
     /// The last row that was looked at.
     after: Option<ReclaimName>,
-    /// When the queue is read from its start again.
+    /// When the queue is read from its start again, as soon as the current pass has no due rows left.
     restart_at: Instant,
-    /// Some rows of this pass could not be reclaimed.
-    is_stuck: bool,
+    /// When the queue last had no due rows after `after`.
+    caught_up_at: Instant,
+    /// The volumes that failed in this pass. Their rows are skipped until the next pass.
+    failed: BTreeSet<VolumeId>,
 }
 
 impl Queue {
     fn new() -> Self {
         let restart_at = Instant::now() + WHOLE_PASS_INTERVAL;
-        Self { after: None, restart_at, is_stuck: false }
+        Self { after: None, restart_at, caught_up_at: Instant::now(), failed: BTreeSet::new() }
     }
 
     /// Begins the next pass.
     fn restart(&mut self) {
-        (self.after, self.is_stuck) = (None, false);
+        (self.after, self.failed) = Default::default();
         self.restart_at = Instant::now() + WHOLE_PASS_INTERVAL;
     }
 }
@@ -364,32 +368,36 @@ impl Worker {
     }
 
     async fn work_off(&self, partition: PartitionId, queue: &mut Queue) -> Result<(), String> {
-        if Instant::now() >= queue.restart_at {
-            queue.restart();
-        }
         let until = Instant::now() + QUEUE_TIME_MAX;
         while Instant::now() < until {
-            let Some(Batch { rows, needles, losers, last }) = self.next_batch(partition, queue).await? else { break };
+            let Some(Batch { rows, mut needles, losers, last }) = self.next_batch(partition, queue).await? else {
+                queue.caught_up_at = Instant::now();
+                if queue.caught_up_at < queue.restart_at {
+                    break;
+                }
+                queue.restart();
+                continue;
+            };
             if losers > 0 {
                 queue.restart_at = queue.restart_at.min(Instant::now() + LOSERS_INTERVAL);
             }
-            let failed = self.delete(needles).await;
-            let is_done = |row: &&Reclaimable| !row.chunks().iter().any(|chunk| failed.contains_key(&chunk.fid.volume));
-            let done: Vec<&Reclaimable> = rows.iter().filter(is_done).collect();
-            if done.len() < rows.len() && !queue.is_stuck {
-                queue.is_stuck = true;
+            needles.retain(|volume, _| !queue.failed.contains(volume));
+            for (volume, reason) in self.delete(needles).await {
+                queue.failed.insert(volume);
                 queue.restart_at = queue.restart_at.min(Instant::now() + RETRY_INTERVAL);
-            }
-            if let Some((volume, reason)) = failed.into_iter().next() {
                 tracing::info!(%partition, %volume, reason, "deleted bytes of a volume can't be reclaimed yet");
                 *self.inner.reclaim.problem.lock() = Some(format!("volume {volume}: {reason}"));
             }
-            let names = done.iter().map(|row| row.name()).collect();
-            self.inner.meta.reclaimed(partition, names).await.map_err(in_words)?;
+            let has_failed = |chunk: &ChunkRef| queue.failed.contains(&chunk.fid.volume);
+            let done: Vec<&Reclaimable> = rows.iter().filter(|row| !row.chunks().iter().any(has_failed)).collect();
+            if !done.is_empty() {
+                let names = done.iter().map(|row| row.name()).collect();
+                self.inner.meta.reclaimed(partition, names).await.map_err(in_words)?;
+            }
             self.inner.reclaim.dropped(partition, &done);
             queue.after = Some(last);
         }
-        if !queue.is_stuck {
+        if queue.failed.is_empty() {
             *self.inner.reclaim.problem.lock() = None;
         }
         Ok(())
@@ -431,11 +439,12 @@ impl Worker {
         let mut pace = self.pace.lock().await;
         tokio::time::sleep_until(pace.free_at).await;
         let (began, inner) = (Instant::now(), Arc::clone(&self.inner));
-        let rows_max = pace.batch_size(began, inner.meta.request_count());
+        let is_idle = pace.is_idle(began, inner.meta.request_count());
+        let speed = Speed::of(is_idle, inner.volumes.has_room(), began - queue.caught_up_at);
         let (after, through) = (queue.after.clone(), self.unread(partition));
-        let read = move |view: &GroupView| Batch::read(&inner, view, after.as_ref(), through, rows_max);
+        let read = move |view: &GroupView| Batch::read(&inner, view, after.as_ref(), through, speed.batch_size());
         let batch = self.read(partition, read).await?;
-        pace.note_batch(began, batch.as_ref().map_or(0, |batch| batch.rows.len() + batch.losers));
+        pace.note_batch(speed, began, batch.as_ref().map_or(0, |batch| batch.rows.len() + batch.losers));
         Ok(batch)
     }
 
@@ -458,7 +467,7 @@ impl Worker {
 
     /// Counts what was queued since the last round.
     async fn count(&self, partition: PartitionId, queue: &Queue) -> Result<(), String> {
-        let (after, is_stuck) = (queue.after.clone(), queue.is_stuck);
+        let (after, is_stuck) = (queue.after.clone(), !queue.failed.is_empty());
         let counted = self.inner.reclaim.waiting.lock().get(&partition).and_then(|backlog| backlog.counted.clone());
         let (rows, bytes, last, is_empty) = self
             .read(partition, move |view| {
@@ -502,19 +511,21 @@ async fn compact(worker: &Worker) {
     let mut compactions = BTreeMap::new();
     loop {
         tokio::time::sleep(ROUND_INTERVAL).await;
-        let is_idle = worker.pace.lock().await.is_idle();
-        compact_due(&worker.inner, &mut compactions, is_idle).await;
+        let inner = &worker.inner;
+        let is_idle = worker.pace.lock().await.is_idle(Instant::now(), inner.meta.request_count());
+        let interval = if is_idle || !inner.volumes.has_room() { COMPACT_INTERVAL } else { COMPACT_INTERVAL_BUSY };
+        compact_due(inner, &mut compactions, interval).await;
     }
 }
 
-async fn compact_due(inner: &Arc<Inner>, compactions: &mut BTreeMap<PartitionId, Compaction>, is_idle: bool) {
+async fn compact_due(inner: &Arc<Inner>, compactions: &mut BTreeMap<PartitionId, Compaction>, interval: Duration) {
     for partition in inner.meta.partitions() {
         let Ok(view) = inner.meta.local_view(partition) else { continue };
         let Ok(trimmed) = queries::trimmed_count(&view, inner.own()) else { continue };
         drop(view);
         let last = compactions.entry(partition).or_insert(Compaction { at: Instant::now(), trimmed });
         let removed = trimmed.saturating_sub(last.trimmed);
-        if removed < COMPACT_AFTER_ENTRIES && (removed == 0 || !is_idle || last.at.elapsed() < COMPACT_INTERVAL) {
+        if removed < COMPACT_AFTER_ENTRIES && (removed == 0 || last.at.elapsed() < interval) {
             continue;
         }
         *last = Compaction { at: Instant::now(), trimmed };

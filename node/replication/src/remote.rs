@@ -246,7 +246,7 @@ impl RemoteBuckets for Replication {
             return outcome.map_err(|error| unreachable(format!("{}", attempt.datacenter), error.to_string()));
         }
         let Some(source) = self.inner.sources.get(attempt.datacenter) else {
-            return Err(unreachable(format!("{}", attempt.datacenter), "it is no other member here".to_owned()));
+            return Err(unreachable(format!("{}", attempt.datacenter), "it is not a peer of this one".to_owned()));
         };
         let request = WriteFreezeOutcomeRequest {
             caller: self.inner.config.local.caller(),

@@ -1,7 +1,9 @@
-//! A datacenter's own report, from which the status screen shows its row and the links towards it.
+//! The report that a datacenter makes about itself. The status screen uses it for that datacenter's row and its
+//! incoming links.
 //!
 //! Invariants: W_meta and W_data are the last committed ones (status-from-destination), and only data that they cover
-//! counts as complete; the heads of this datacenter's logs and the bytes of its volumes cover what it has acknowledged.
+//! counts as complete; the reported log heads and volume sizes include every write that this datacenter has
+//! acknowledged.
 //! Nothing here waits.
 
 use std::collections::BTreeMap;
@@ -151,7 +153,7 @@ fn add_report(report: &mut StatusReply, other: StatusReply) {
     let (mirrored_to, mirrored) = (other.mirrored_to, other.volume_bytes);
     add_bytes(report, OwnBytes { mirrored_to, mirrored, unmirrored: other.unmirrored_bytes });
     add_rebuild_status(report, other.rebuild);
-    // Writers wait at the node that they write to.
+    // Each node delays its own writers, so report the longest delay.
     report.write_delay =
         report.write_delay.take().into_iter().chain(other.write_delay).max_by_key(|delay| delay.delay_ms);
     for theirs in other.sources {
@@ -431,7 +433,7 @@ pub(crate) fn whole_through(
     if last == 0 || is_whole(last)? {
         return Ok(applied.sequence);
     }
-    // Complete through `whole`, and not at `missing`.
+    // Loop invariant: the entries up to `whole` are at or below the watermark, and entry `missing` is not.
     let (mut whole, mut missing) = (queries::oldest_kept(view, applied.origin)?.0.saturating_sub(1), last);
     while whole + 1 < missing {
         let middle = whole + (missing - whole) / 2;

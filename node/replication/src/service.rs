@@ -63,7 +63,7 @@ pub struct ReplicationService {
 pub struct BootKnowledge {
     /// The last boot of that node.
     pub remembered: Option<RememberedBoot>,
-    /// The last incarnation that any node of its datacenter has named, if that is another datacenter.
+    /// If the booting node is in another datacenter: the last incarnation that any node there has reported.
     pub incarnation: Incarnation,
     /// Whether this node's disk is unused. An unused disk remembers no boots.
     pub disk: DiskState,
@@ -133,7 +133,7 @@ fn own_volume(inner: &Inner, record: &meridian_control::VolumeRecord) -> (Option
     }
     let Some(sibling) = inner.siblings.get(record.primary) else { return (None, true) };
     let state = sibling.volume(record.id).filter(|state| !state.mirror);
-    // A length from a node other than the primary is never taken as evidence that the volume has lost bytes.
+    // `unsettled` can be false here: the caller uses it only in responses of the primary, to detect lost bytes.
     let report = state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: false });
     (report, !sibling.is_known())
 }
@@ -157,10 +157,11 @@ pub(crate) fn token<const N: usize>(entries: impl Iterator<Item = [u64; N]>) -> 
     entries.flatten().fold(0, mix) | 1
 }
 
-/// The files of this node, without the sealed ones if `sealed_known` identifies them, and the current token of the
-/// sealed files.
+/// Returns this node's volumes and the current token of the sealed ones. If `sealed_known` equals that token, the
+/// sealed volumes are omitted.
 fn node_volumes(volumes: &VolumeSet, sealed_known: u64) -> (Vec<VolumeStatus>, u64) {
-    // Before the sealed ones are counted: a volume that is sealed meanwhile is listed, or changes the token.
+    // Read the unsealed volumes before computing the token. A volume that is sealed meanwhile is then in the list or
+    // changes the token.
     let growing = volumes.growing_lengths();
     let sealed_token = token(volumes.sealed_lengths().into_iter().map(|(volume, generation, length)| {
         let space = volumes.space(volume).unwrap_or_default();
@@ -187,7 +188,10 @@ impl ReplicationRpc for ReplicationService {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let (inner, peer) = self.inner(&shown, request.caller.as_ref())?;
         if peer.datacenter == inner.own() || !inner.sources.contains(peer.datacenter) {
-            return Err(Status::failed_precondition(format!("datacenter {} is no other member here", peer.datacenter)));
+            return Err(Status::failed_precondition(format!(
+                "datacenter {} is not a peer of this one",
+                peer.datacenter
+            )));
         }
         // Respond even if the boot counter is refused: the caller must learn that its disks went back
         // (rollback-detected).
@@ -263,7 +267,7 @@ impl ReplicationRpc for ReplicationService {
             let origin = fields::datacenter("origin", request.origin)?;
             let origin = inner
                 .source_or_adopted(origin)
-                .ok_or_else(|| Status::failed_precondition(format!("datacenter {origin} is no other member here")))?;
+                .ok_or_else(|| Status::failed_precondition(format!("datacenter {origin} is not a peer of this one")))?;
             return Ok(Response::new(inner.relayed_volumes(&origin, peer.datacenter, &request, WAIT_MAX).await));
         }
         if let Some(reason) = inner.unknown_volumes() {
@@ -373,7 +377,7 @@ impl ReplicationRpc for ReplicationService {
         let inner = self.sibling(&shown, request.caller.as_ref())?;
         let at = Timestamp::from_raw(request.timestamp);
         if at > Timestamp::ZERO {
-            // From now on stamps must be above it; a clock that is far ahead must not advance this one.
+            // Advance this node's clock, so that later stamps are above `at`. This fails if `at` is too far ahead.
             inner.clock.observe_remote(at).map_err(|error| Status::failed_precondition(error.to_string()))?;
             inner.close_own_volumes(at);
             return Ok(Response::new(CloseReply { timestamp: at.raw() }));
@@ -551,7 +555,7 @@ impl ReplicationRpc for ReplicationService {
     }
 }
 
-/// A 16-byte identifier: a node's start, an attempt.
+/// Parses a 16-byte id, such as that of one run of a node, or of an attempt to freeze writes.
 #[allow(clippy::result_large_err)] // tonic's own error type
 pub(crate) fn name_of(field: &'static str, bytes: &[u8]) -> Result<RequestId, Status> {
     let bytes = <[u8; 16]>::try_from(bytes);
@@ -573,7 +577,7 @@ pub(crate) async fn await_watermark(
     let source = inner
         .sources
         .get(source)
-        .ok_or_else(|| Status::invalid_argument(format!("datacenter {source} is no other member here")))?;
+        .ok_or_else(|| Status::invalid_argument(format!("datacenter {source} is not a peer of this one")))?;
     let until = Instant::now() + timeout;
     // With several nodes the watermarks come from the reports that the control group commits, so watch the control
     // group too.

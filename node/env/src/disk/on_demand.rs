@@ -43,7 +43,7 @@ struct Shared {
     open_files: Arc<OpenFiles>,
     handle: RwLock<Option<Arc<dyn DiskFile>>>,
     used_at: AtomicU64,
-    /// The number of writes that were started, and how many of them are known to be synced.
+    /// The number of writes that have ended, and how many of them are known to be synced.
     writes: AtomicU64,
     synced: AtomicU64,
 }

@@ -1,5 +1,6 @@
-//! Batches of another datacenter's log: applied exactly once, in order, completely or not at all. Batches of the local
-//! log contain entries that this datacenter has lost and recovers from another datacenter.
+//! Batches of another datacenter's log: applied exactly once, in order, completely or not at all. A batch can also
+//! belong to this datacenter's own log. It then contains entries that were lost here and are fetched back from another
+//! datacenter.
 //!
 //! A remote mutation is not checked against conditions, write freezes or the catalog, because it has already happened
 //! (entry-never-skipped). Invariants: the cursor, the kept entries and the merged rows are in one write set; a batch

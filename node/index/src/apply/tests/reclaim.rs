@@ -73,19 +73,33 @@ fn chunks_of_a_repeated_request_wait_for_the_successor_of_its_second_attempt() {
     assert_eq!(rows.iter().map(queries::Reclaimable::chunks).collect::<Vec<_>>(), [&[][..], &body(1).chunks]);
 }
 
-/// The part's chunks belong to the object once the upload is completed.
+/// A part is stored twice, directly or with another upload of that part in between.
 #[test]
-fn a_part_that_is_stored_twice_is_not_reclaimed() {
-    let mut group = Group::new(1);
-    let upload = upload_id(1, 1);
-    group.propose(create_upload("a", upload));
-    let chunks = body(1).chunks;
-    let part = crate::Part { size: 9, etag: "e".repeat(32), chunks, stored: time(1), checksums: Vec::new() };
-    for _ in 0..2 {
-        let (bucket, key, part) = (BUCKET, key("a"), part.clone());
-        assert_eq!(group.propose(Operation::PutPart { bucket, key, upload, number: 1, part }), Outcome::PartStored);
+fn chunks_of_a_repeated_part_are_live_after_its_upload_is_completed() {
+    for (mode, numbers) in [
+        (VersionMode::Null, &[1, 1][..]),
+        (VersionMode::Null, &[1, 2, 1][..]),
+        (VersionMode::Versioned, &[1, 2, 1][..]),
+    ] {
+        let (mut group, upload, etag) = (Group::new(1), upload_id(1, 1), "e".repeat(32));
+        group.propose(create_upload("a", upload));
+        for number in numbers {
+            let (etag, chunks) = (etag.clone(), body(*number).chunks);
+            let part = crate::Part { size: 9, etag, chunks, stored: time(1), checksums: Vec::new() };
+            group.propose(Operation::PutPart { bucket: BUCKET, key: key("a"), upload, number: 1, part });
+        }
+        let (parts, condition, checksums) = (vec![PartChoice { number: 1, etag }], Condition::None, Vec::new());
+        let complete =
+            Operation::CompleteUpload { bucket: BUCKET, key: key("a"), upload, parts, mode, condition, checksums };
+        assert!(matches!(group.propose(complete), Outcome::Completed { .. }));
+        let rows = queries::superseded_after(&group.kv, None, time(9), 9).unwrap();
+        assert_eq!(rows.len(), 2 * (numbers.len() - 2));
+        let chunk = body(1).chunks[0].fid;
+        for row in rows.iter().filter(|row| row.chunks()[0].fid == chunk) {
+            let live = crate::LiveChunks::new(&group.kv).unwrap().of(row).unwrap();
+            assert!(live.contains(&(chunk.volume, chunk.key)), "{mode:?}");
+        }
     }
-    assert!(group.rows_of(b'q').is_empty());
 }
 
 #[test]

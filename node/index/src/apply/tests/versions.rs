@@ -320,7 +320,7 @@ fn changes_conditional_on_a_stamp_affect_only_that_write() {
     assert_eq!(group.propose(expire(VersionMode::Null, seen)), Outcome::PreconditionFailed);
     let seen = group.row("a").unwrap().stamp;
     assert!(matches!(group.propose(expire(SUSPENDED, seen)), Outcome::Deleted { existed: true, marker: true, .. }));
-    // The null version is now a marker, which can be named as well.
+    // The null version is now a delete marker. A condition can match a marker by its stamp too.
     let marker = group.row("a").unwrap().stamp;
     assert_eq!(group.propose(removal(VersionId::Null, seen)), Outcome::PreconditionFailed);
     assert!(matches!(group.propose(removal(VersionId::Null, marker)), Outcome::Deleted { marker: true, .. }));
