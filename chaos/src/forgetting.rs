@@ -163,12 +163,12 @@ impl World {
         let operation = match number {
             None => Operation::Delete { bucket, key, mode, condition },
             Some(size) => {
-                let mut body = ObjectBody { size, etag: format!("{size:032x}"), ..ObjectBody::default() };
                 if at == LOST {
                     self.end += SIZE;
                     end = self.end;
-                    body.chunks = vec![self.chunk(end)?];
                 }
+                let chunks = vec![self.chunk(at, end)?];
+                let body = ObjectBody { size, etag: format!("{size:032x}"), chunks, ..ObjectBody::default() };
                 Operation::Put { bucket, key, mode, body, condition }
             }
         };
@@ -178,8 +178,10 @@ impl World {
         Ok(Some(name))
     }
 
-    fn chunk(&self, end_offset: u64) -> Checked<ChunkRef> {
-        let fid = Fid { volume: self.volume()?, key: NeedleKey(end_offset), cookie: Cookie(1) };
+    /// The chunk of the latest write, in the volume of the datacenter `at`.
+    fn chunk(&self, at: usize, end_offset: u64) -> Checked<ChunkRef> {
+        let volume = VolumeId::new(1, self.sites[at].id).map_err(broken)?;
+        let fid = Fid { volume, key: NeedleKey(self.numbers), cookie: Cookie(1) };
         Ok(ChunkRef { fid, whole_before: 0, length: SIZE as u32, end_offset, stamp: Timestamp::from_raw(self.now) })
     }
 
