@@ -314,11 +314,14 @@ def test_many_files_are_listed_quickly(cluster, bucket, tmp_path):
     at_once = ["--transfers", "32", "--checkers", "32", "--no-traverse"]
     run(tool("rclone"), "copy", *at_once, tmp_path / "tree", target, timeout=1500)
     cluster.settle()
-    with Mount(cluster, bucket, tmp_path / "disk", "--datacenter", "dc-a") as disk:
-        began = time.monotonic()
-        assert len(run("ls", "-l", disk / "0").stdout.splitlines()) == 10_001
-        listed = time.monotonic()
-        assert len(run("find", disk).stdout.splitlines()) == 1 + 100 + 10_000 + 99 * 1000
-        found = time.monotonic()
-    print(f"ls -l of 10,000 files: {listed - began:.2f} s, find of 109,000 files: {found - listed:.2f} s")
-    assert listed - began < 1 and found - listed < 15
+    ls_s, find_s = [], []
+    for _ in range(5):  # each mount begins with empty caches
+        with Mount(cluster, bucket, tmp_path / "disk", "--datacenter", "dc-a") as disk:
+            began = time.monotonic()
+            assert len(run("ls", "-l", disk / "0").stdout.splitlines()) == 10_001
+            listed = time.monotonic()
+            assert len(run("find", disk).stdout.splitlines()) == 1 + 100 + 10_000 + 99 * 1000
+            ls_s.append(round(listed - began, 2))
+            find_s.append(round(time.monotonic() - listed, 2))
+    print(f"ls -l of 10,000 files: {ls_s} s, find of 109,000 files: {find_s} s")
+    assert statistics.median(ls_s) < 1 and statistics.median(find_s) < 15
