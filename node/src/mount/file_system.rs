@@ -495,7 +495,8 @@ impl Filesystem for FileSystem {
     fn getxattr(&self, _: &Request, number: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let name = text!(name, reply);
         if !name.starts_with(USER_NAMES) {
-            return reply.error(Errno::ENODATA); // the kernel asks for capabilities with every write
+            // After "not supported", `ls -l` stops requesting the ACL and the security label of each file.
+            return reply.error(Errno::EOPNOTSUPP);
         }
         respond!(self, reply, |mounted| mounted.attributes(number.0), |node| {
             match node.attributes.extended.get(&name) {
