@@ -289,9 +289,14 @@ def test_the_speed_of_a_large_file_beside_rclone(cluster, bucket, tmp_path):
         measure("rclone write", tool("rclone"), "copyto", source, f"m:{bucket}/rclone{turn}")
         with Mount(cluster, bucket, tmp_path / "disk", "--datacenter", "dc-a") as disk:
             measure("mount write", "dd", f"if={source}", f"of={disk}/mount{turn}", "bs=1M", "conv=fsync", "status=none")
-        measure("rclone read", tool("rclone"), "copyto", f"m:{bucket}/mount{turn}", target)
+    run("sync")  # Otherwise the kernel writes the source file to the disk during some of the reads.
+    # A read is short, so its time varies more than that of a write and needs more turns. Both readers write a new file,
+    # because overwriting one is slower.
+    for _ in range(9):
+        measure("rclone read", tool("rclone"), "copyto", f"m:{bucket}/mount0", target)
+        target.unlink()
         with Mount(cluster, bucket, tmp_path / "disk", "--datacenter", "dc-a") as disk:
-            measure("mount read", "dd", f"if={disk}/mount{turn}", f"of={target}", "bs=1M", "status=none")
+            measure("mount read", "dd", f"if={disk}/mount0", f"of={target}", "bs=1M", "status=none")
         run("cmp", source, target)
         target.unlink()
     speed = {what: GIB / MIB / statistics.median(took) for what, took in times.items()}

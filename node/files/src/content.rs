@@ -34,7 +34,7 @@ use crate::attributes::FileAttributes;
 use crate::client::{Client, UploadedPart};
 use crate::error::FileError;
 use crate::extents::Extents;
-use crate::read_cache::{BLOCK_SIZE, ReadAhead, ReadCache, StoredVersion};
+use crate::read_cache::{ReadAhead, ReadCache, StoredVersion};
 use crate::tree::Found;
 use crate::write_buffer::{Reservation, WriteBuffer};
 
@@ -235,12 +235,12 @@ impl FileContent {
         if self.touches_sealed(&state, &range) {
             self.commit_locked(&mut state).await?;
         }
-        let stored_end = state.stored_end;
-        let ahead = state.ahead.behind(range.clone(), stored_end);
-        if let Some(stored) = &state.stored {
-            for block in ahead {
-                drop(self.config.cache.block(&self.config.client, (&self.config.bucket, &state.key), stored, block));
-            }
+        let ahead = state.ahead.after(range.clone());
+        if let Some(stored) = &state.stored
+            && !ahead.is_empty()
+            && ahead.start < state.stored_end
+        {
+            self.config.cache.reader(&self.config.client, (&self.config.bucket, &state.key), stored).read_ahead(ahead);
         }
         if !state.has_parts() && range.end <= state.stored_end {
             let (key, stored) = (state.key.clone(), state.stored.clone());
@@ -691,26 +691,7 @@ impl FileContent {
     }
 
     async fn read_stored(&self, key: &str, stored: &StoredVersion, range: Range<u64>) -> Result<Bytes, FileError> {
-        let blocks = range.start / BLOCK_SIZE..range.end.div_ceil(BLOCK_SIZE);
-        let loading = blocks
-            .clone()
-            .map(|block| self.config.cache.block(&self.config.client, (&self.config.bucket, key), stored, block));
-        let mut loading = loading.collect::<Vec<_>>().into_iter(); // all are requested before the first is awaited
-        let cut = |block: u64, bytes: &Bytes| {
-            let start = block * BLOCK_SIZE;
-            let from = range.start.saturating_sub(start) as usize;
-            bytes.slice(from..((range.end - start).min(BLOCK_SIZE) as usize).min(bytes.len()))
-        };
-        if blocks.end - blocks.start == 1
-            && let Some(block) = loading.next()
-        {
-            return Ok(cut(blocks.start, &block.await?));
-        }
-        let mut read = BytesMut::with_capacity((range.end - range.start) as usize);
-        for (block, bytes) in blocks.zip(loading) {
-            read.extend_from_slice(&cut(block, &bytes.await?));
-        }
-        Ok(read.freeze())
+        self.config.cache.reader(&self.config.client, (&self.config.bucket, key), stored).read(range).await
     }
 
     /// Continues with the new version that another client has stored since the file was opened.

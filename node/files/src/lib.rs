@@ -45,7 +45,7 @@ pub use error::FileError;
 pub use extents::Extents;
 pub use lock_file::Locks;
 pub use lock_table::{HeldLock, LockKind, LockOwner, LockRange, LockTable};
-pub use read_cache::{BLOCK_SIZE, ReadCache};
+pub use read_cache::ReadCache;
 pub use text::percent_encoded;
 pub use tree::{Entry, FileTree, Found};
 pub use write_buffer::{Reservation, WriteBuffer};

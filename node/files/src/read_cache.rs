@@ -4,6 +4,9 @@
 //! A block belongs to one version of one object, so it never becomes stale. Blocks of versions that are no longer read
 //! are evicted like all others, least recently used first.
 //!
+//! Random reads load small blocks, so that little is transferred in vain. Long sequential reads load large blocks,
+//! because each request costs the server processor time.
+//!
 //! Invariants: the total size of the blocks is at most the limit; a block is requested once, however many readers wait.
 
 use std::collections::BTreeMap;
@@ -18,10 +21,15 @@ use parking_lot::Mutex;
 use crate::client::Client;
 use crate::error::FileError;
 
-/// The unit of reads from the store, in bytes.
-pub const BLOCK_SIZE: u64 = 1 << 20;
-/// The most blocks that are read ahead of a sequential reader.
-const AHEAD_MAX: u64 = 16;
+/// The size of a small block, in bytes.
+const SMALL_SIZE: u64 = 1 << 20;
+/// The size of a large block, in bytes. The store keeps objects in chunks of this size.
+const LARGE_SIZE: u64 = 4 << 20;
+/// The most bytes that are read ahead of a sequential reader.
+const AHEAD_MAX: u64 = 16 << 20;
+/// The kernel sends several reads of one reader at once, and they may arrive out of order. A read within this many
+/// bytes of the previous ones still counts as sequential.
+const REORDERING_MAX: u64 = 4 << 20;
 
 type Loading = Shared<BoxFuture<'static, Result<Bytes, FileError>>>;
 
@@ -33,8 +41,23 @@ pub(crate) struct StoredVersion {
     pub size: u64,
 }
 
-/// Key and ETag of an object, and the number of the block.
-type BlockId = (Arc<str>, Arc<str>, u64);
+/// A range of an object that is loaded with one request. The last block of an object may be shorter than `size`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Block {
+    /// A multiple of `size`.
+    start: u64,
+    /// `SMALL_SIZE` or `LARGE_SIZE`.
+    size: u64,
+}
+
+impl Block {
+    fn containing(offset: u64, size: u64) -> Self {
+        Self { start: offset - offset % size, size }
+    }
+}
+
+/// The block, and the path and ETag of its object.
+type BlockId = (Block, Arc<str>, Arc<str>);
 
 /// Clones share the blocks.
 #[derive(Clone)]
@@ -60,20 +83,27 @@ impl Blocks {
         Some(bytes.clone())
     }
 
+    fn contains(&self, id: &BlockId) -> bool {
+        self.ready.contains_key(id) || self.loading.contains_key(id)
+    }
+
     fn insert(&mut self, id: BlockId, bytes: Bytes) {
+        self.remove(&id);
         self.uses += 1;
         self.used_bytes += bytes.len() as u64;
         self.by_use.insert(self.uses, id.clone());
-        if let Some((replaced, used)) = self.ready.insert(id, (bytes, self.uses)) {
-            self.used_bytes -= replaced.len() as u64;
-            self.by_use.remove(&used);
-        }
+        self.ready.insert(id, (bytes, self.uses));
         while self.used_bytes > self.limit_bytes
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
-            if let Some((bytes, _)) = self.ready.remove(&oldest) {
-                self.used_bytes -= bytes.len() as u64;
-            }
+            self.remove(&oldest);
+        }
+    }
+
+    fn remove(&mut self, id: &BlockId) {
+        if let Some((bytes, used)) = self.ready.remove(id) {
+            self.used_bytes -= bytes.len() as u64;
+            self.by_use.remove(&used);
         }
     }
 }
@@ -84,45 +114,16 @@ impl ReadCache {
         Self(Arc::new(Mutex::new(Blocks { limit_bytes, used_bytes: 0, ready, by_use, loading, uses: 0 })))
     }
 
-    /// A block of a version. It is loaded even if no read waits for it.
-    pub(crate) fn block(
-        &self,
-        client: &Client,
-        (bucket, key): (&str, &str),
-        version: &StoredVersion,
-        index: u64,
-    ) -> Loading {
-        let id: BlockId = (Arc::from(format!("{bucket}/{key}")), Arc::from(version.etag.as_str()), index);
-        let mut blocks = self.0.lock();
-        if let Some(bytes) = blocks.get(&id) {
-            return ready(Ok(bytes)).boxed().shared();
+    /// Returns a reader of one version of an object, which uses this cache.
+    pub(crate) fn reader(&self, client: &Client, (bucket, key): (&str, &str), version: &StoredVersion) -> CachedReader {
+        CachedReader {
+            cache: self.clone(),
+            client: client.clone(),
+            path: format!("{bucket}/{key}").into(),
+            bucket_length: bucket.len(),
+            etag: version.etag.as_str().into(),
+            size: version.size,
         }
-        if let Some(loading) = blocks.loading.get(&id) {
-            return loading.clone();
-        }
-        let start = index * BLOCK_SIZE;
-        let length = BLOCK_SIZE.min(version.size.saturating_sub(start));
-        let (cache, client, etag) = (self.clone(), client.clone(), version.etag.clone());
-        let (bucket, key, of) = (bucket.to_owned(), key.to_owned(), id.clone());
-        let task = tokio::spawn(async move {
-            let read = client.read((&bucket, &key), &etag, start, length).await;
-            let read = read.and_then(|bytes| match bytes.len() as u64 == length {
-                true => Ok(bytes),
-                false => Err(FileError::Failed(format!("a read returned {} bytes of {length}", bytes.len()))),
-            });
-            let mut blocks = cache.0.lock();
-            blocks.loading.remove(&of);
-            if let Ok(bytes) = &read {
-                blocks.insert(of, bytes.clone());
-            }
-            read
-        });
-        let loading = async move {
-            task.await.unwrap_or_else(|error| Err(FileError::Failed(format!("a read ended early: {error}"))))
-        };
-        let loading = loading.boxed().shared();
-        blocks.loading.insert(id, loading.clone());
-        loading
     }
 
     pub fn used_bytes(&self) -> u64 {
@@ -130,40 +131,190 @@ impl ReadCache {
     }
 }
 
+/// Reads one version of an object through the cache.
+#[derive(Clone)]
+pub(crate) struct CachedReader {
+    cache: ReadCache,
+    client: Client,
+    /// `BUCKET/KEY`.
+    path: Arc<str>,
+    bucket_length: usize,
+    etag: Arc<str>,
+    /// The size of the object in bytes.
+    size: u64,
+}
+
+impl CachedReader {
+    /// Reads a range, which must be within the object.
+    ///
+    /// # Errors
+    /// `Changed` if the object has been replaced, or the errors of any request.
+    pub async fn read(&self, range: Range<u64>) -> Result<Bytes, FileError> {
+        let mut pieces = Vec::new();
+        // `load` requests all blocks before this loop waits for the first.
+        for (block, loading) in self.load(range.clone(), SMALL_SIZE) {
+            let bytes = loading.await?;
+            let from = range.start.saturating_sub(block.start) as usize;
+            let to = (range.end - block.start).min(block.size) as usize;
+            pieces.push(bytes.slice(from.min(bytes.len())..to.min(bytes.len())));
+        }
+        Ok(if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() })
+    }
+
+    /// Starts to load the bytes that a sequential reader will need next, and does not wait for them.
+    pub fn read_ahead(&self, ahead: Range<u64>) {
+        let limit_bytes = self.cache.0.lock().limit_bytes;
+        let is_long_read = ahead.end - ahead.start >= 2 * LARGE_SIZE;
+        // Use at most half of the cache, or the new blocks would evict those that the reader needs first.
+        let end = ahead.end.min(ahead.start + limit_bytes / 2).min(self.size);
+        self.load(ahead.start..end, if is_long_read { LARGE_SIZE } else { SMALL_SIZE });
+        // A file that is larger than the cache would evict all other files, and then its own beginning. Drop the
+        // blocks that its reader has passed instead.
+        if is_long_read
+            && self.size > limit_bytes
+            && let Some(passed) = ahead.start.checked_sub(REORDERING_MAX + LARGE_SIZE)
+        {
+            self.cache.0.lock().remove(&self.id(Block::containing(passed, LARGE_SIZE)));
+        }
+    }
+
+    fn id(&self, block: Block) -> BlockId {
+        (block, Arc::clone(&self.path), Arc::clone(&self.etag))
+    }
+
+    /// Returns the blocks that cover `range`. Missing bytes are requested in blocks of `size`.
+    fn load(&self, range: Range<u64>, size: u64) -> Vec<(Block, Loading)> {
+        let mut blocks = self.cache.0.lock();
+        let (mut offset, mut found) = (range.start, Vec::new());
+        while offset < range.end {
+            let block = [LARGE_SIZE, SMALL_SIZE]
+                .map(|size| Block::containing(offset, size))
+                .into_iter()
+                .find(|block| blocks.contains(&self.id(*block)))
+                .unwrap_or(Block::containing(offset, size));
+            let id = self.id(block);
+            let loading = match blocks.get(&id) {
+                Some(bytes) => ready(Ok(bytes)).boxed().shared(),
+                None => blocks.loading.entry(id).or_insert_with(|| self.request(block)).clone(),
+            };
+            found.push((block, loading));
+            offset = block.start + block.size;
+        }
+        found
+    }
+
+    /// Requests a block in a task of its own, so that it is loaded even if no read waits for it.
+    fn request(&self, block: Block) -> Loading {
+        let reader = self.clone();
+        let task = tokio::spawn(async move {
+            let name = (&reader.path[..reader.bucket_length], &reader.path[reader.bucket_length + 1..]);
+            let length = block.size.min(reader.size.saturating_sub(block.start));
+            let read = reader.client.read(name, &reader.etag, block.start, length).await;
+            let read = read.and_then(|bytes| match bytes.len() as u64 == length {
+                true => Ok(bytes),
+                false => Err(FileError::Failed(format!("a read returned {} bytes of {length}", bytes.len()))),
+            });
+            let mut blocks = reader.cache.0.lock();
+            blocks.loading.remove(&reader.id(block));
+            if let Ok(bytes) = &read {
+                blocks.insert(reader.id(block), bytes.clone());
+            }
+            read
+        });
+        let loading = async move {
+            task.await.unwrap_or_else(|error| Err(FileError::Failed(format!("a read ended early: {error}"))))
+        };
+        loading.boxed().shared()
+    }
+}
+
 /// Recognises sequential readers of one file. Pure.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReadAhead {
-    /// Where the last read ended, in bytes.
+    /// The offset at which the last read ended.
     at: u64,
-    /// Blocks to read ahead: doubled with each sequential read that reaches a new block.
+    /// The number of bytes to read ahead. It doubles with each sequential read that reaches a new small block.
     window: u64,
 }
 
 impl ReadAhead {
-    /// The blocks to read ahead after a read of `range` from a file of `size` bytes.
-    pub fn behind(&mut self, range: Range<u64>, size: u64) -> Range<u64> {
-        // The kernel may send the reads of one reader out of order.
-        let is_near = range.start + BLOCK_SIZE >= self.at && range.start <= self.at + BLOCK_SIZE;
-        let is_new_block = range.end / BLOCK_SIZE > self.at / BLOCK_SIZE;
+    /// Notes a read of `range`, and returns the bytes to read ahead. They may extend past the end of the file.
+    pub fn after(&mut self, range: Range<u64>) -> Range<u64> {
+        let is_near = range.start.abs_diff(self.at) <= self.window.clamp(SMALL_SIZE, REORDERING_MAX);
+        let is_new_block = range.end / SMALL_SIZE > self.at / SMALL_SIZE;
         self.window = match (is_near, is_new_block) {
-            (true, true) => (self.window * 2).clamp(1, AHEAD_MAX),
+            (true, true) => (self.window * 2).clamp(SMALL_SIZE, AHEAD_MAX),
             (true, false) => self.window,
             (false, _) => 0,
         };
         self.at = if is_near { self.at.max(range.end) } else { range.end };
-        let first = range.end.div_ceil(BLOCK_SIZE);
-        first..(first + self.window).min(size.div_ceil(BLOCK_SIZE)).max(first)
+        range.end..range.end + self.window
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::Store;
+
+    /// Stores an object of a little more than `mib` MiB, and returns its content and a reader.
+    async fn stored(store: &Arc<Store>, cache: &ReadCache, key: &str, mib: u32) -> (Bytes, CachedReader) {
+        let content: Bytes = (0..(mib << 18) + 7).flat_map(u32::to_le_bytes).collect();
+        let etag = store.client().put(("b", key), &[], content.clone(), None).await.unwrap();
+        let reader = cache.reader(&store.client(), ("b", key), &StoredVersion { etag, size: content.len() as u64 });
+        (content, reader)
+    }
+
+    /// Reads a whole object in pieces that cross the boundaries of blocks, and compares them with `content`.
+    async fn read_sequentially(reader: &CachedReader, content: &Bytes) {
+        const PIECE_SIZE: usize = 700_000;
+        let mut ahead = ReadAhead::default();
+        for start in (0..content.len()).step_by(PIECE_SIZE) {
+            let end = content.len().min(start + PIECE_SIZE);
+            reader.read_ahead(ahead.after(start as u64..end as u64));
+            assert!(reader.read(start as u64..end as u64).await.unwrap() == content[start..end], "at {start}");
+        }
+    }
+
+    #[tokio::test]
+    async fn random_reads_load_small_blocks_and_sequential_reads_large_ones() {
+        let (store, cache) = (Arc::new(Store::default()), ReadCache::new(64 << 20));
+        let (content, reader) = stored(&store, &cache, "dir/file", 40).await;
+        assert_eq!(reader.read(30 << 20..(30 << 20) + 9).await.unwrap(), content[30 << 20..][..9]);
+        assert_eq!(store.reads.lock().drain(..).map(|range| range.len()).collect::<Vec<_>>(), [1 << 20]);
+
+        read_sequentially(&reader, &content).await;
+        let reads = std::mem::take(&mut *store.reads.lock());
+        assert!(reads.len() <= 20, "too many requests: {reads:?}");
+        read_sequentially(&reader, &content).await;
+        assert_eq!(store.reads.lock().len(), 0, "a file that fits into the cache was requested again");
+    }
+
+    #[tokio::test]
+    async fn a_file_that_is_larger_than_the_cache_does_not_evict_others() {
+        let (store, cache) = (Arc::new(Store::default()), ReadCache::new(48 << 20));
+        let (small, small_reader) = stored(&store, &cache, "small", 2).await;
+        let (large, large_reader) = stored(&store, &cache, "large", 80).await;
+        read_sequentially(&small_reader, &small).await;
+        read_sequentially(&large_reader, &large).await;
+        store.reads.lock().clear();
+        read_sequentially(&small_reader, &small).await;
+        assert_eq!(store.reads.lock().len(), 0, "the small file was evicted");
+    }
+
+    #[tokio::test]
+    async fn the_smallest_cache_does_not_evict_blocks_before_they_are_read() {
+        let (store, cache) = (Arc::new(Store::default()), ReadCache::new(16 << 20));
+        let (content, reader) = stored(&store, &cache, "file", 80).await;
+        read_sequentially(&reader, &content).await;
+        let requested: usize = store.reads.lock().iter().map(Range::len).sum();
+        assert!(requested <= content.len() + LARGE_SIZE as usize, "{requested} bytes were requested");
+    }
 
     #[test]
     fn the_block_that_was_not_used_for_longest_is_evicted() {
         let cache = ReadCache::new(20);
-        let id = |index| (Arc::from("k"), Arc::from("e"), index);
+        let id = |index| (Block::containing(index * SMALL_SIZE, SMALL_SIZE), Arc::from("k"), Arc::from("e"));
         let mut blocks = cache.0.lock();
         blocks.insert(id(1), Bytes::from(vec![1; 10]));
         blocks.insert(id(2), Bytes::from(vec![2; 10]));
@@ -177,18 +328,14 @@ mod tests {
 
     #[test]
     fn only_sequential_reads_are_read_ahead() {
-        let size = 100 * BLOCK_SIZE;
         let mut ahead = ReadAhead::default();
-        let mut windows = Vec::new();
-        for block in 0..7 {
-            let found = ahead.behind(block * BLOCK_SIZE..(block + 1) * BLOCK_SIZE, size);
-            assert_eq!(found.start, block + 1);
-            windows.push(found.end - found.start);
-        }
-        assert_eq!(windows, [1, 2, 4, 8, 16, 16, 16]);
-        assert!(ahead.behind(50 * BLOCK_SIZE..50 * BLOCK_SIZE + 4096, size).is_empty());
-        assert!(ahead.behind(9 * BLOCK_SIZE..9 * BLOCK_SIZE + 4096, size).is_empty());
-        let mut ahead = ReadAhead::default();
-        assert!(ahead.behind(0..BLOCK_SIZE, BLOCK_SIZE).is_empty(), "read ahead past the end of the file");
+        let mut window_after = |mib: u64| {
+            let found = ahead.after(mib << 20..(mib + 1) << 20);
+            assert_eq!(found.start, (mib + 1) << 20);
+            (found.end - found.start) >> 20
+        };
+        assert_eq!([0, 1, 2, 3, 4, 5].map(&mut window_after), [1, 2, 4, 8, 16, 16]);
+        assert_eq!([9, 6, 8, 7, 10].map(&mut window_after), [16; 5], "reordered reads ended the read-ahead");
+        assert_eq!([50, 9, 13].map(&mut window_after), [0; 3]);
     }
 }

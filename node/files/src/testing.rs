@@ -42,6 +42,8 @@ pub(crate) struct Store {
     objects: Mutex<BTreeMap<String, Object>>,
     uploads: Mutex<BTreeMap<String, Upload>>,
     numbers: AtomicU64,
+    /// The ranges that were read, in the order of their requests.
+    pub reads: Mutex<Vec<std::ops::Range<usize>>>,
     /// Refuses every request that stores bytes, like a temporarily unavailable store.
     pub is_full: AtomicBool,
     /// Refuses such requests permanently.
@@ -150,7 +152,9 @@ impl Store {
                     Some(range) => {
                         let (start, end) = range[6..].split_once('-').unwrap();
                         let end = (end.parse::<usize>().unwrap() + 1).min(object.content.len());
-                        object.content.slice(start.parse().unwrap()..end)
+                        let range = start.parse().unwrap()..end;
+                        self.reads.lock().push(range.clone());
+                        object.content.slice(range)
                     }
                 };
                 let mut head =

@@ -13,6 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Body;
 use meridian_files::Transport;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -79,12 +80,15 @@ impl Endpoints {
         let late = |_| "no response in time".to_owned();
         let response = timeout(REQUEST_DEADLINE, self.http.request(request.map(Full::new))).await.map_err(late)?;
         let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
-        let (mut body, mut pieces) = (Limited::new(body, RESPONSE_SIZE_MAX), Vec::new());
+        let mut body = Limited::new(body, RESPONSE_SIZE_MAX);
+        // Copy each frame at once, so that the HTTP client can reuse its buffer for the next one.
+        let mut bytes = Vec::with_capacity(usize::try_from(body.size_hint().lower()).unwrap_or(0));
         while let Some(frame) = timeout(REQUEST_DEADLINE, body.frame()).await.map_err(late)? {
-            pieces.extend(frame.map_err(|error| error.to_string())?.into_data());
+            if let Some(data) = frame.map_err(|error| error.to_string())?.data_ref() {
+                bytes.extend_from_slice(data);
+            }
         }
-        let body = if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() };
-        Ok(Response::from_parts(head, body))
+        Ok(Response::from_parts(head, bytes.into()))
     }
 }
 

@@ -71,7 +71,8 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
     let mut unmounter = session.unmount_callable();
     let mut running = tokio::task::spawn_blocking(move || session.run());
     let directory = args.directory.clone();
-    tokio::task::spawn_blocking(move || raise_read_ahead(&directory));
+    // A file keeps the read-ahead that applied when it was opened, so raise it before the mount is reported as ready.
+    tokio::task::spawn_blocking(move || raise_read_ahead(&directory)).await?;
     say(format!("{READY}: {} at {}", args.source, args.directory.display()))?;
     // Both tasks run until the process ends, because writers may wait for memory until then.
     let (relieved, renewed) = (Arc::clone(&mounted), Arc::clone(&mounted));
