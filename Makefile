@@ -59,7 +59,7 @@ callgrind: install ## compare instruction counts of hot paths with .ci/callgrind
 	bash .ci/install-test.sh
 	bash .ci/callgrind.sh $(if $(RECORD),--record)
 
-test-clients: build ## test boto3, AWS CLI, s3cmd, rclone, restic and curl with three datacenters; FULL=1 adds slow tests
+test-clients: build ## test boto3, AWS CLI, s3cmd, rclone, restic and curl with a cluster; FULL=1 adds slow tests
 	. .ci/env.sh
 	bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" $(ARGS)
 
@@ -73,7 +73,8 @@ check: install ## check format, clippy warnings, licences, advisories and style 
 
 bench: release ## run `meridian bench` against a new cluster; writes bench.md and bench.json in the cache folder
 	. .ci/env.sh
-	"$$CARGO_TARGET_DIR/release/meridian" bench --self-hosted --workloads put,get,mixed,list,blob-put,blob-get,large-put,large-get \
+	"$$CARGO_TARGET_DIR/release/meridian" bench --self-hosted \
+	    --workloads put,get,mixed,list,blob-put,blob-get,large-put,large-get \
 	    --markdown "$$CARGO_TARGET_DIR/bench.md" --report "$$CARGO_TARGET_DIR/bench.json" $(ARGS)
 	echo "wrote $$CARGO_TARGET_DIR/bench.md and bench.json"
 
@@ -85,13 +86,16 @@ bench-kernels: install ## measure hot paths with Criterion and compare them with
 slow-clients: release ## measure latency and memory with 2,000 slow readers and 500 slow writers
 	. .ci/env.sh; use_rocksdb_archive
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
-	MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" SLOW_CLIENTS=full cargo test --locked --workspace --test end_to_end -- slow_clients:: --nocapture
+	MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" SLOW_CLIENTS=full \
+	    cargo test --locked --workspace --test end_to_end -- slow_clients:: --nocapture
 
-chaos: install ## run the simulation with its planted bugs, and the repair planner with 100,000 random clusters: SEEDS=n [SEED=k]
+chaos: install ## run the simulation with planted bugs, and 100,000 cases of the repair planner: SEEDS=n [SEED=k]
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
-	SEEDS=$(SEEDS) $(if $(SEED),SEED=$(SEED)) cargo test --locked --workspace --test simulation -- --nocapture $(if $(SEED),short_run)
-	[ -n "$(SEED)" ] || PROPTEST_CASES=100000 cargo test --locked -p meridian -p meridian-tests -p meridian-topology --lib repair_ends
+	SEEDS=$(SEEDS) $(if $(SEED),SEED=$(SEED)) \
+	    cargo test --locked --workspace --test simulation -- --nocapture $(if $(SEED),short_run)
+	[ -n "$(SEED)" ] || PROPTEST_CASES=100000 \
+	    cargo test --locked -p meridian -p meridian-tests -p meridian-topology --lib repair_ends
 
 dist: release ## make the packages of a release: .deb, tarball, debug symbols, bill of materials, checksums
 	. .ci/env.sh
@@ -117,4 +121,5 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: help install build release dev test fuzz unit e2e reference test-clients check callgrind bench bench-kernels slow-clients chaos dist dist-image dist-test helm-test compose-image compose-test
+.PHONY: help install build release dev test fuzz unit e2e reference test-clients check callgrind \
+    bench bench-kernels slow-clients chaos dist dist-image dist-test helm-test compose-image compose-test

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Counts the instructions of the hot paths' kernels under callgrind and compares them with .ci/callgrind.baseline:
+# Counts the instructions of each kernel (a small function on a hot path) under callgrind, and compares the counts with
+# .ci/callgrind.baseline:
 #   bash .ci/callgrind.sh            fails if a kernel needs over TOLERANCE_PERCENT more instructions than its baseline
 #   bash .ci/callgrind.sh --record   replaces the baseline; explain the reason in the commit
 # The count of a run with N iterations is subtracted from that of one with 2 N, which excludes startup and setup.
@@ -43,7 +44,8 @@ export -f count measure
 export kernels
 measured=$(mktemp)
 trap 'rm -f "$measured"' EXIT
-echo "# Instructions of one run of each kernel, dev profile, $made_by. Written by .ci/callgrind.sh --record." >"$measured"
+echo "# Instructions of one run of each kernel, dev profile, $made_by." \
+    "Written by .ci/callgrind.sh --record." >"$measured"
 "$kernels" | xargs -P "$(nproc)" -I{} bash -euo pipefail -c 'measure {}' | sort >>"$measured"
 if [ "${1:-}" = --record ]; then
     cp "$measured" "$baseline"

@@ -14,12 +14,15 @@ command -v python3 >/dev/null && python3 -c 'import venv, ensurepip' 2>/dev/null
 for name in s3cmd rclone restic litmus git gcc make rsync vim fio; do
     command -v "$name" >/dev/null || missing+=("$name")
 done
-install_packages() { # packages of Debian
+install_packages() { # The arguments are names of Debian packages.
     local sudo=""
     [ "$(id -u)" = 0 ] || sudo="sudo -n"
     export DEBIAN_FRONTEND=noninteractive
-    # apt fails if another one is running (see compose/engine.sh).
-    { flock -w 300 9; $sudo apt-get update -qq && $sudo apt-get install -y -qq --no-install-recommends "$@"; } 9<.ci >/dev/null 2>&1
+    # apt fails while another apt runs, so this script and compose/engine.sh take the same lock.
+    {
+        flock -w 300 9
+        $sudo apt-get update -qq && $sudo apt-get install -y -qq --no-install-recommends "$@"
+    } 9<.ci >/dev/null 2>&1
 }
 if [ ${#missing[@]} -gt 0 ]; then
     echo "Installing for the clients' tests: ${missing[*]}"
@@ -48,7 +51,8 @@ if ! command -v chromium >/dev/null || ! command -v tsc >/dev/null; then
 fi
 if ! cmp -s "$requirements" "$venv/installed"; then
     echo "Installing the clients of $requirements into $venv"
-    if ! { python3 -m venv --clear "$venv" && "$venv/bin/pip" install -q --disable-pip-version-check -r "$requirements"; } >&2; then
+    if ! { python3 -m venv --clear "$venv" &&
+        "$venv/bin/pip" install -q --disable-pip-version-check -r "$requirements"; } >&2; then
         echo "clients: skipped, the packages of $requirements could not be installed" | tee "$summary"
         rm -rf "$venv"
         exit 0

@@ -9,5 +9,6 @@ deny check --hide-inclusion-graph licenses bans sources
 if fetched=$(deny fetch db 2>&1); then
     deny check --disable-fetch advisories
 else
-    echo "advisories: SKIPPED, not passed: their database can't be fetched: $(tail -n 1 <<<"$fetched" | cut -c1-200)" >&2
+    echo "advisories: SKIPPED, not passed: their database can't be fetched:" \
+        "$(tail -n 1 <<<"$fetched" | cut -c1-200)" >&2
 fi

@@ -14,7 +14,8 @@ build_rocksdb_archive() {
     mkdir -p "$rocksdb_archive" && bash .ci/rocksdb.sh "$rocksdb_archive/librocksdb.a"
 }
 
-# Names the commit for `meridian --version`. Only release builds do so, because each commit would compile again.
+# Sets the commit that `meridian --version` prints. Only release builds call this function, because a new value causes a
+# recompilation.
 name_commit() {
     MERIDIAN_COMMIT=$(git describe --always --abbrev=12 --exclude='*' --dirty=+changes 2>/dev/null || true)
     export MERIDIAN_COMMIT

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Runs the fuzz targets of tests/fuzz, all at once, for FUZZ_SECONDS each (60): .ci/fuzz.sh [build] [TARGET...]
 #   build   only compiles them
-# They run at the lowest priority, because CI runs them beside the tests. The inputs that a run has found useful are
-# kept in the cache folder for the next one. cargo-fuzz is installed there once. Where that is impossible the script
-# reports it and succeeds; tests/tests/fuzz_seeds.rs checks the seeds without it.
+# The targets run at the lowest priority, because CI runs them in parallel with the tests. Useful inputs are kept in the
+# cache folder for the next run. cargo-fuzz is installed there once. If it can't be installed, the script reports that
+# and succeeds. tests/tests/fuzz_seeds.rs checks the seeds without cargo-fuzz.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/env.sh
@@ -28,7 +28,7 @@ fuzz() {
     local target=$1 learned="$MERIDIAN_CACHE/fuzz/$1" log status=0
     mkdir -p "$learned"
     log=$(mktemp)
-    # An input may take 300 s, because the tests beside it leave little processor time, and 1 GiB.
+    # An input may use 1 GiB and 300 s. The time limit is high because parallel tests leave little processor time.
     "$CARGO_TARGET_DIR/$triple/release/$target" "$learned" "tests/fuzz/seeds/$target" -timeout=300 -rss_limit_mb=1024 \
         -max_total_time="${FUZZ_SECONDS:-60}" -artifact_prefix="$learned." >"$log" 2>&1 || status=$?
     if [ "$status" = 0 ]; then

@@ -16,6 +16,7 @@ sudo=""
 [ "$(id -u)" = 0 ] || sudo="sudo -n"
 export DEBIAN_FRONTEND=noninteractive
 echo "Installing for the tests: ${missing[*]}"
-if ! { $sudo apt-get update -qq && $sudo apt-get install -y -qq --no-install-recommends "${missing[@]}"; } >/dev/null 2>&1; then
+if ! { $sudo apt-get update -qq &&
+    $sudo apt-get install -y -qq --no-install-recommends "${missing[@]}"; } >/dev/null 2>&1; then
     echo "warning: could not install ${missing[*]}; the tests that need it are skipped" >&2
 fi

@@ -2,8 +2,8 @@
 # Builds the binary of the previous release once, for the test of rolling upgrades (tests/tests/upgrade.rs). Its commit
 # is in tests/previous-release; the binary is kept in the cache folder.
 #
-# The build shares the target folder, so only the crates of the workspace are compiled. They get a version of their own:
-# cargo names its artifacts by it, so none of the present build is replaced or becomes stale.
+# The build shares the target folder, so only the crates of the workspace are compiled. They get a different version
+# number. Cargo derives the names of artifacts from the version, so the artifacts of the current build stay valid.
 set -euo pipefail
 . .ci/env.sh
 use_rocksdb_archive
@@ -28,5 +28,6 @@ sed -i '/^\[\[bin\]\]/{n;s/.*/name = "meridian-previous"/}' "$source/node/Cargo.
 mkdir -p "$folder"
 cp "$CARGO_TARGET_DIR/debug/meridian-previous" "$folder/meridian.partial"
 mv "$folder/meridian.partial" "$folder/meridian"
-# Nothing else needs what was compiled for it.
-grep -F "$version" "$source/artifacts" | grep -o '"filenames":\[[^]]*\]' | grep -o '"/[^"]*"' | tr -d '"' | xargs -r rm -f
+# Deletes the artifacts of the previous release, because only its binary is needed.
+grep -F "$version" "$source/artifacts" | grep -o '"filenames":\[[^]]*\]' | grep -o '"/[^"]*"' | tr -d '"' |
+    xargs -r rm -f

@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
 # Compiles RocksDB into one archive: rocksdb.sh ARCHIVE
-# The build script of the crate compiles its 340 files separately and parses the same headers each time. This script
-# compiles GROUP files together, like RocksDB's unity build, which takes a quarter of the time. Sources, definitions and
-# C++ standard are those of the crate (librocksdb-sys/build.rs, with the features lz4 and zstd).
+# The build script of librocksdb-sys compiles 340 files separately and parses the same headers each time. This script
+# compiles GROUP files together, like RocksDB's unity build, which takes a quarter of the time. It uses the same
+# sources, definitions and C++ standard as librocksdb-sys/build.rs with the features lz4 and zstd.
 set -euo pipefail
 archive=$1
 GROUP=${GROUP:-16}
-source_of() { cargo metadata --locked --format-version 1 | grep -o "\"manifest_path\":\"[^\"]*/$1-[^\"/]*/Cargo.toml\"" | head -1 | cut -d'"' -f4 | xargs dirname; }
+source_of() {
+    cargo metadata --locked --format-version 1 | grep -o "\"manifest_path\":\"[^\"]*/$1-[^\"/]*/Cargo.toml\"" |
+        head -1 | cut -d'"' -f4 | xargs dirname
+}
 rocksdb=$(source_of librocksdb-sys)
 lz4=$(source_of lz4-sys)
 zstd=$(source_of zstd-sys)
@@ -18,7 +21,8 @@ case "$(uname -m)" in
     aarch64) cpu="-march=armv8-a+crc+aes+crypto" ;;
     *) cpu="" ;;
 esac
-export flags="-O3 -fPIC -ffunction-sections -fdata-sections -std=c++20 -w $cpu -DNDEBUG=1 -DLZ4=1 -DZSTD=1 -DHAVE_ALIGNED_NEW
+export flags="-O3 -fPIC -ffunction-sections -fdata-sections -std=c++20 -w $cpu -DNDEBUG=1 -DLZ4=1 -DZSTD=1
+    -DHAVE_ALIGNED_NEW
     -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT -include cstdint
     -I$rocksdb/rocksdb/include -I$rocksdb/rocksdb -I$rocksdb -I$lz4/liblz4/lib -I$zstd/zstd/lib ${CXXFLAGS:-}"

@@ -2,16 +2,17 @@
 # Runs all tests of the workspace and, in parallel, the make targets given as arguments. The last line of the output is
 # the summary: N passed, N failed.
 #
-# `cargo test` runs test binaries sequentially. Most of them wait for clusters, so this script runs JOBS of them in
-# parallel: new ones first, then by the duration of their last run, longest first. Long ones have many nodes, so they
-# get half of the places only, and short ones a quarter. The output of each is printed when it has ended. Tests whose
-# header contains "Runs alone" measure times; they run sequentially after all others.
+# `cargo test` runs test binaries sequentially. Most of them wait for clusters, so this script runs several in parallel.
+# New binaries start first. The others are ordered by the duration of their last run, longest first. Long tests start
+# many nodes, so at most JOBS/2 long and JOBS/4 short ones run at a time. The output of a binary is printed when it
+# ends. Tests whose header contains "Runs alone" measure times, so they run sequentially after all others.
 set -uo pipefail
 jobs=${JOBS:-$(($(nproc) * 2))}
 LONG_SECONDS=30
-# A test that takes longer hangs.
+# A test that runs longer than this is considered hung and is killed.
 export SECONDS_MAX=2400
-# These only compute. One at a time gets the processor time that the others leave: nodes that are late fail tests.
+# These jobs are CPU-bound. They run one at a time at the lowest priority, because they would otherwise delay the nodes
+# of other tests and make those tests fail.
 COMPUTING='^(callgrind|fuzz|chaos-simulation)$'
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -39,14 +40,15 @@ for target in "$@"; do
 done >"$work/together"
 : >"$work/alone"
 # Extracts for each test binary: the directory of its package, its name, its source and its path.
-fields='s/.*"manifest_path":"\([^"]*\)\/Cargo.toml".*"name":"\([^"]*\)","src_path":"\([^"]*\)".*"test":true},"features".*"executable":"\([^"]*\)".*/\1\t\2\t\3\t\4/p'
+fields='s/.*"manifest_path":"\([^"]*\)\/Cargo.toml".*"name":"\([^"]*\)","src_path":"\([^"]*\)"'
+fields+='.*"test":true},"features".*"executable":"\([^"]*\)".*/\1\t\2\t\3\t\4/p'
 add() { # name, directory, source, command
     local plan=together
     head -n 20 "$3" | grep -q '^//!.*Runs alone' && plan=alone
     printf '%s\t%s\t%s\n' "$1" "$2" "$4" >>"$work/$plan"
 }
 while IFS=$'\t' read -r directory name source binary; do
-    if [ "$name" = end_to_end ]; then # one program, whose modules run like programs of their own
+    if [ "$name" = end_to_end ]; then # Each module of this binary runs as a separate job.
         for module in $(sed -n 's/^mod \(.*\);$/\1/p' "$source"); do
             add "${directory##*/}-$module" "$directory" "${source%/*}/$module.rs" "$(printf %q "$binary") $module::"
         done

@@ -1,21 +1,22 @@
 # Images of Meridian. Two targets:
-#   prebuilt   takes a binary that is already there:
-#              docker build --target prebuilt --build-arg PREBUILT=meridian -f compose/Dockerfile DIRECTORY_OF_THE_BINARY
-#   (default)  builds from source:                   docker build -t meridian -f compose/Dockerfile .
-# `prebuilt` stands before the stage that compiles, so that builders without a dependency graph (Docker's classic one) never
-# reach that. On their way to the default target they pass it, and copy what is in every checkout.
+#   prebuilt   copies an existing binary:
+#              docker build --target prebuilt --build-arg PREBUILT=meridian -f compose/Dockerfile BINARY_DIRECTORY
+#   (default)  builds from source:
+#              docker build -t meridian -f compose/Dockerfile .
+# Docker's classic builder runs all stages up to the target. `prebuilt` therefore precedes the stage that compiles. That
+# builder also runs `prebuilt` for the default target, so PREBUILT defaults to a file that exists in every checkout.
 ARG RUNTIME_BASE=debian:bookworm-slim
 ARG BUILDER_BASE=rust:1.95-bookworm
 
 FROM ${RUNTIME_BASE} AS runtime
-# The node never writes into the image: its file system may be read-only. /cluster holds what `meridian init` wrote,
-# /data what a node stores; both are made here so that new volumes belong to the user that the node runs as.
+# The node never writes into the image, so the root file system may be read-only. /cluster holds the output of `meridian
+# init`, and /data holds the node's data. Both are created here so that new volumes belong to the node's user.
 RUN groupadd --gid 10001 meridian && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /data meridian \
     && install -d -o meridian -g meridian -m 0700 /cluster /data
 ENV MERIDIAN_DATA=/data
 VOLUME ["/data"]
 STOPSIGNAL SIGTERM
-# MERIDIAN_ENDPOINT names the own REST port, as for every client command.
+# Like every client command, `meridian ready` reads MERIDIAN_ENDPOINT. Set it to the REST port of this node.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30s --retries=3 CMD ["meridian", "ready"]
 ENTRYPOINT ["meridian"]
 

@@ -1,6 +1,6 @@
-# Sourced by tests that need containers: provides a working container engine, or the reason why there is none. A running
-# engine is used if there is one. Otherwise, as root, this installs one from Debian, starts it with its own data folder,
-# socket and pid file, and stops it at the end. A second test waits until then.
+# Tests that need containers source this file. It uses a running container engine if there is one. Otherwise, if run as
+# root, it installs Docker from Debian and starts it with a separate data folder, socket and pid file. The engine is
+# stopped at the end of the test. A second test that needs an engine waits until then.
 engine_home="${MERIDIAN_CACHE:?}/docker"
 engine_wait_s=60
 # A Unix socket, so that no port is needed.
@@ -16,8 +16,11 @@ start_engine() {
     if ! command -v dockerd >/dev/null || ! command -v iptables >/dev/null; then
         echo "Installing a container engine from Debian: docker.io docker-compose iptables"
         export DEBIAN_FRONTEND=noninteractive
-        # apt fails if another one is running (see .ci/clients.sh).
-        { flock -w 300 9; apt-get update -qq && apt-get install -y -qq --no-install-recommends docker.io docker-compose iptables; } 9<.ci >/dev/null 2>&1 ||
+        # apt fails while another apt runs, so this script and .ci/clients.sh take the same lock.
+        {
+            flock -w 300 9
+            apt-get update -qq && apt-get install -y -qq --no-install-recommends docker.io docker-compose iptables
+        } 9<.ci >/dev/null 2>&1 ||
             { engine_missing="docker.io could not be installed"; return 1; }
     fi
     mkdir -p "$engine_home"
@@ -54,7 +57,7 @@ find_compose() {
     elif docker compose version >/dev/null 2>&1; then
         compose=(docker compose)
         docker-compose() { docker compose "$@"; }
-        export -f docker-compose # the shells of the tour use this name
+        export -f docker-compose # The commands in compose/README.md use this name.
     else
         engine_missing="neither docker-compose nor the compose plugin of docker is installed"
         return 1

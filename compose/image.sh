@@ -16,7 +16,8 @@ base_image() {
     done
     timeout "$pull_wait_s" docker pull -q "$debian_base" >/dev/null 2>&1 && { echo "$debian_base"; return 0; }
     echo "No registry can be reached: making a Debian image with debootstrap (about a minute)" >&2
-    command -v debootstrap >/dev/null || flock -w 300 .ci apt-get install -y -qq --no-install-recommends debootstrap >/dev/null 2>&1
+    command -v debootstrap >/dev/null ||
+        flock -w 300 .ci apt-get install -y -qq --no-install-recommends debootstrap >/dev/null 2>&1
     local root
     root=$(mktemp -d)
     debootstrap --variant=minbase "$debian_release" "$root" >"$root.log" 2>&1 ||
@@ -42,6 +43,7 @@ build_image() {
 
 if [ "${BASH_SOURCE[0]}" = "$0" ]; then
     cd "$(dirname "$0")/.."
-    docker info >/dev/null 2>&1 || { echo "error: no container engine answers; start Docker and try again" >&2; exit 1; }
+    docker info >/dev/null 2>&1 ||
+        { echo "error: no container engine answers; start Docker and try again" >&2; exit 1; }
     build_image "${1:?usage: compose/image.sh BINARY}"
 fi

@@ -1,4 +1,5 @@
-# Every node that is there: the same file serves both clusters, a name without a node is a target that is down.
+# Lists the nodes of three-by-three.yml. With three-datacenters.yml, the six missing nodes appear as targets that are
+# down.
 global:
   scrape_interval: 5s
 scrape_configs:

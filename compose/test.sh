@@ -44,14 +44,16 @@ for each in compose/three-*.yml; do
 done
 start_engine || skip "$engine_missing"
 find_compose || skip "$engine_missing"
-[ -z "$(docker ps -q --filter name='^dc-[abc]-[0-9]$')" ] || skip "containers named dc-a-1 … run already: is the tour up?"
+[ -z "$(docker ps -q --filter name='^dc-[abc]-[0-9]$')" ] ||
+    skip "containers named dc-a-1 … run already: is the tour up?"
 base_image >/dev/null || skip "a Debian base image can neither be pulled nor made"
 build_image "$binary"
 for each in compose/three-*.yml; do "${compose[@]}" -f "$each" config -q || fail "$each is not accepted"; done
 
 # Extracts the shell blocks of the tour, one script per section. Later sections use the definitions of section 2.
 tour=$(mktemp -d)
-awk -v to="$tour" '/^## /{section++} /^```sh$/{inside=1; next} /^```$/{inside=0} inside{print > (to "/" section ".sh")}' \
+awk -v to="$tour" \
+    '/^## /{section++} /^```sh$/{inside=1; next} /^```$/{inside=0} inside{print > (to "/" section ".sh")}' \
     compose/README.md
 sed -n '/^at=/p;/^keys=/s/$/ || true/p;/^s3()/p' "$tour/2.sh" >"$tour/definitions.sh" # section 7 starts without keys
 shown="$tour/shown"
@@ -74,7 +76,8 @@ count() { grep -c -e "$1" "$shown" || true; }
 
 run_section 1
 [ "$(count serves)" = 3 ] || fail "three datacenters should serve"
-[ "$(docker exec dc-a-1 find /cluster -name '*.key')" = /cluster/tls/node.key ] || fail "dc-a-1 should see its own key alone"
+[ "$(docker exec dc-a-1 find /cluster -name '*.key')" = /cluster/tls/node.key ] ||
+    fail "dc-a-1 should see its own key alone"
 run_section 2
 expect "one write crosses" 2
 run_section 3 # requests use --fail: a failure on either side of the partition ends the section
@@ -94,7 +97,8 @@ for dc in dc-a:9000 dc-b:9100 dc-c:9200; do
     url="http://$at:${dc#*:}/tour"
     s3 "${dc%:*}" "$url?list-type=2" >"$tour/${dc%:*}.list" || fail "$dc does not list"
 done
-cmp "$tour/dc-a.list" "$tour/dc-b.list" && cmp "$tour/dc-a.list" "$tour/dc-c.list" || fail "the datacenters list different objects"
+cmp "$tour/dc-a.list" "$tour/dc-b.list" && cmp "$tour/dc-a.list" "$tour/dc-c.list" ||
+    fail "the datacenters list different objects"
 [ "$(grep -o '<Key>' "$tour/dc-a.list" | wc -l)" = 41 ] || fail "41 objects should be there: $(cat "$tour/dc-a.list")"
 memory=$(docker stats --no-stream --format '{{.Name}} {{.MemUsage}}' dc-a-1 dc-b-1 dc-c-1)
 echo "   memory: $(echo "$memory" | tr '\n' ' ')"

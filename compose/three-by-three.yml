@@ -1,6 +1,6 @@
-# Three datacenters of three nodes each, in two racks, each with a network of its own and a WAN between them.
-# compose/README.md is the tour. A node is NAME.lan inside its datacenter and NAME on the WAN, which leads nowhere
-# else. Version 3.3, so that docker-compose 1.29 and `docker compose` both take it.
+# Three datacenters with three nodes in two racks each. Each datacenter has its own network, and a WAN connects them.
+# compose/README.md describes how to use this file. A node is called NAME.lan inside its datacenter and NAME on the WAN.
+# The WAN has no route to the outside. Both docker-compose 1.29 and `docker compose` accept version 3.3.
 version: "3.3"
 
 x-node: &node
@@ -14,8 +14,8 @@ x-node: &node
   depends_on: [init]
 
 services:
-  # Writes the cluster's configurations, certificates and keys once, and gives each node its own and no other's. As root,
-  # because new volumes belong to root; it has no network, and ends at once.
+  # Creates the cluster's configurations, certificates and keys once, and gives each node only its own files. It runs as
+  # root, because new volumes belong to root. It has no network and exits when the files are written.
   init:
     image: ${MERIDIAN_IMAGE:-meridian}
     user: "0:0"

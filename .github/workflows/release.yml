@@ -1,6 +1,6 @@
-# Builds the files and the container image of a release when a tag such as v0.1.0 is pushed, on both processors.
-# The image is pushed if the repository variable IMAGE names it (registry/owner/name), with the secrets IMAGE_USER and
-# IMAGE_PASSWORD. `workflow_dispatch` builds everything and publishes nothing.
+# Builds the files and the container image of a release for amd64 and arm64 when a tag such as v0.1.0 is pushed. The
+# image is pushed if the repository variable IMAGE is set (registry/owner/name). The secrets IMAGE_USER and
+# IMAGE_PASSWORD are used to log in. `workflow_dispatch` builds everything and publishes nothing.
 name: release
 on:
   push:
@@ -17,7 +17,7 @@ jobs:
           - {arch: amd64, runner: ubuntu-24.04}
           - {arch: arm64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
-    # The oldest Debian that the packages are for: its C library decides where the program runs.
+    # This is the oldest supported Debian release. The program needs a C library at least as new as the one used here.
     container: rust:1.95-bookworm
     env:
       MERIDIAN_CACHE: /tmp/meridian

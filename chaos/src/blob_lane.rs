@@ -2,8 +2,9 @@
 //! production `DataWatermark`. It is the simulation's counterpart of the lane in `node/replication`. It runs on the
 //! first node of each datacenter.
 //!
-//! Invariants: a mirror reports only synced bytes (except parked ranges); after a restart
-//! the watermark starts at its last committed value and learns everything else again (closed-before-watermark).
+//! Invariants: a mirror reports only synced bytes, except for parked ranges (ranges that failed to transfer and are
+//! retried later). After a restart, the watermark starts at its last committed value, and the rest of its state is
+//! rebuilt from new reports (closed-before-watermark).
 
 use std::ops::Range;
 
@@ -21,7 +22,7 @@ pub const DRIVER: usize = 0;
 const CALL_DEADLINE_MS: u64 = 1_500;
 /// Maximum size of one transfer.
 const RANGE_BYTES_MAX: u64 = 6_000;
-/// Number of failed checks of one range after which it is parked.
+/// A range is parked after it has arrived corrupted this many times.
 const FAILED_CHECKS_MAX: u32 = 2;
 /// All files of the simulation are of the first generation.
 const GENERATION: FileGeneration = FileGeneration(0);
@@ -68,7 +69,8 @@ impl World {
             let mirror = subject.mirrors.entry(volume.volume).or_default();
             mirror.target = mirror.target.max(volume.committed);
             for range in &mirror.parked {
-                lane.watermark.park(volume.volume, GENERATION, range.clone()); // before `have` moves past the range
+                // Park the range before calling `have`. Otherwise the watermark would count it as received.
+                lane.watermark.park(volume.volume, GENERATION, range.clone());
             }
             lane.watermark.have(volume.volume, GENERATION, mirror.have);
         }

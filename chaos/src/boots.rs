@@ -33,7 +33,7 @@ struct Node {
     alive: bool,
     /// Other nodes have confirmed this boot, so the node votes.
     votes: bool,
-    /// The node may not start again: its disk was lost, and other nodes still have its registration.
+    /// The node is not allowed to start again, because its disk was lost and other nodes still have its registration.
     refused: bool,
 }
 

@@ -6,9 +6,9 @@
 //! runs on the `DRIVER` node of its datacenter. If that node crashes, the deletion ends and leaves write freezes behind
 //! (`left_write_freezes`).
 //!
-//! Invariants: the catalog's write freeze is committed before any other is requested, and raised once. A deletion is
-//! proposed only when every member has committed its write freeze, no member has an object in the bucket, and each
-//! member's log up to the write freeze is applied here.
+//! Invariants: the write freeze in the catalog is raised only once, and is committed before any partition is asked to
+//! freeze. A deletion is proposed only when every member has committed its write freeze, no member has an object in the
+//! bucket, and each member's log up to the write freeze is applied here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ pub struct Deletion {
     reports: BTreeMap<usize, WriteFreezeReport>,
     requested_ms: BTreeMap<usize, u64>,
     until_ms: u64,
-    /// Counts the starts of the driver's node.
+    /// The start count of the `DRIVER` node when the deletion began. A different count means that the node has crashed.
     life: u32,
     /// The catalog's write freeze: `None` before it is requested, `false` until it is committed.
     holds: Option<bool>,
@@ -180,7 +180,7 @@ impl World {
         let (datacenter, bucket, operation_index) = (deletion.datacenter, deletion.bucket, deletion.operation_index);
         let driver = &self.datacenters[datacenter].nodes[DRIVER];
         if driver.life != deletion.life || !driver.alive {
-            self.deletions.remove(&call); // its write freezes remain
+            self.deletions.remove(&call); // a crashed coordinator does not lift its write freezes
             self.tally.add("… deletions and moves whose coordinator died", 1);
             self.refused(operation_index);
             return Ok(());
@@ -252,7 +252,7 @@ impl World {
         let is_agreed = lagging.is_empty() && is_current;
         lagging.iter().for_each(|member| drop(deletion.reports.remove(member)));
         if home.is_none() && !self.is_empty(datacenter, bucket)? {
-            return self.abort_deletion(call); // objects that arrived meanwhile remain
+            return self.abort_deletion(call); // objects have arrived meanwhile, and they must be kept
         }
         if is_agreed {
             if let Some(deletion) = self.deletions.get_mut(&call) {
@@ -270,7 +270,7 @@ impl World {
         };
         let is_move = self.deletions.get(&call).is_some_and(|deletion| deletion.home.is_some());
         self.tally.add(if is_move { "… homes that stayed" } else { "… bucket deletions given up" }, 1);
-        self.refused(operation_index); // lifts the write freezes
+        self.refused(operation_index); // ending the operation also lifts its write freezes
         Ok(())
     }
 
@@ -361,7 +361,7 @@ impl World {
     /// acknowledged write.
     pub fn check_deleted_buckets(&mut self) -> Checked {
         if self.datacenters.iter().any(|datacenter| datacenter.restored) {
-            return Ok(()); // restored disks have lost their write freezes
+            return Ok(()); // a restore loses write freezes, so the rule can't hold
         }
         let name = MORTAL_NAME.parse().expect("a valid name");
         for datacenter in 0..DATACENTERS {

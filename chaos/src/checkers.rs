@@ -19,8 +19,9 @@ use crate::workload::etag_of;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// How far a stamp may be ahead of the furthest accepted clock. It is the sum of a tolerated clock jump (the skew
-/// limit), the lead of the persisted bound (half the limit), and the tolerated difference to peers (the limit).
+/// How far a stamp may be ahead of the most advanced clock that was accepted as correct. Three terms add up. A clock
+/// may jump by the skew limit. The clock bound on disk is half that limit ahead. A clock may differ from its peers by
+/// the limit.
 const STAMP_AHEAD_MS_MAX: i64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT as i64 + CLOCK_SKEW_MS_MAX_DEFAULT as i64 / 2;
 
 impl World {
@@ -47,7 +48,8 @@ impl World {
         Ok(())
     }
 
-    /// The datacenter's own log is as long as the oracle's: it contains each mutation exactly once.
+    /// Checks that the datacenter's own log contains each mutation exactly once, by comparing its length with the
+    /// oracle.
     pub fn check_log(&self, place: Place) -> Checked {
         let state = self.state(place)?;
         let expected = self.oracle.datacenters[place.datacenter].groups[place.group].own_count + 1;
@@ -57,7 +59,8 @@ impl World {
         Ok(())
     }
 
-    /// C2 and C4: the row of each key is the greatest that was applied here, and no deleted row returns.
+    /// C2 and C4: each key shows the mutation with the greatest stamp that this datacenter has applied, and no deleted
+    /// row returns.
     pub fn check_rows(&mut self, datacenter: usize, keys: &[KeyIndex]) -> Checked {
         for key in keys {
             self.tally.add("C2 row is the greatest applied, each commit", 1);

@@ -1,5 +1,6 @@
-//! Datacenters compare their rows while they are written to, cut off and restarted. The reply to a request arrives
-//! later, when both states have changed. No row is ever corrupted, so no comparison may ever report a difference.
+//! Simulates the comparison of rows between datacenters during writes, network cuts and restarts. Each reply is
+//! delayed, so both datacenters have changed by the time it arrives. No row is ever corrupted, so no comparison may
+//! ever report a difference.
 //!
 //! Invariant: a comparison changes nothing. Runs that restore a disk are skipped: `World` makes no full copy, so a
 //! restored datacenter really does differ.
@@ -14,7 +15,8 @@ use crate::watermarks::PROBE_MS;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// One in this many probes sends a request, because the view that is kept for the reply is a copy of the whole state.
+/// Only one in this many probes sends a request. Requests are expensive, because each keeps a copy of the group's whole
+/// state until its reply arrives.
 const PROBES_IN_REQUEST: u64 = 2;
 
 /// A comparison in progress, with the view and the request whose reply has not arrived yet.

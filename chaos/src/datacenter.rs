@@ -1,6 +1,6 @@
 //! One datacenter: its nodes, the groups of its object index and catalog, its volumes, its mirrors, and what it knows
-//! of each other datacenter. The parts have their own modules; this one combines them, and contains the copy of all
-//! disks that a restore uses.
+//! of each other datacenter. Each part has its own module. This module combines them, and defines `DiskCopy`, the
+//! backup that a simulated restore uses.
 //!
 //! Invariant: the last group is the catalog.
 
@@ -59,7 +59,7 @@ pub struct Source {
     /// By group.
     pub lanes: Vec<Lane>,
     pub watermark: DataWatermark<Sown>,
-    /// The last reports: W_meta and W_data.
+    /// The last reported watermarks: for metadata (W_meta), and for metadata with its bytes (W_data).
     pub reported: (Timestamp, Timestamp),
     /// The pending call for volumes, and its timeout.
     pub volumes_call: Option<(u64, u64)>,

@@ -1,8 +1,8 @@
-//! Elections of leaders, and the closing of timestamps.
+//! Leader elections, and the closing of timestamps. A closed timestamp is a promise that all later stamps are above it.
 //!
-//! Invariants: a new leader commits the entries of its predecessor, and its clock observes the group's greatest stamp,
-//! before it issues any stamp (stamps-only-rise); a proposal with an unknown outcome is retried under the same request
-//! id (retry-under-request-id); a closed timestamp is committed before it is sent.
+//! Invariants: before a new leader issues a stamp, it commits the entries of its predecessor and advances its clock to
+//! the group's greatest stamp (stamps-only-rise). A proposal with an unknown outcome is retried under the same request
+//! id (retry-under-request-id). A closed timestamp is committed before it is sent.
 
 use meridian_index::{Command, queries};
 use meridian_replicator::{ClockError, Event as StreamEvent};
@@ -94,8 +94,9 @@ impl World {
     }
 
     /// Closes a node's volumes at a new stamp from its clock, and retries later if the clock must wait. With `whole`,
-    /// also closes the registry and all groups. A volume is closed only at stamps of its own node: after a restart, the
-    /// node's clock continues above its own bound, which may be below another node's stamp.
+    /// also closes the registry and all groups. A volume is closed only at a stamp of its own node. After a restart,
+    /// that node's clock is only guaranteed to be above its own earlier stamps, so it could issue a stamp below one of
+    /// another node.
     pub fn close(&mut self, datacenter: usize, node: usize, whole: bool) {
         if !self.datacenters[datacenter].nodes[node].alive {
             return;

@@ -9,12 +9,12 @@ use crate::{Checked, DATACENTERS, NODES};
 
 /// Number of faults in a run: minimum and maximum.
 const FAULTS_PER_RUN: (u64, u64) = (8, 13);
-/// Some faults are postponed until there is a mutation to interrupt. Within this time before the heal, they no longer
-/// are.
+/// Some faults are postponed until there is a mutation to interrupt. No fault is postponed during this last period
+/// before the healed phase.
 const LAST_STRIKE_MS: u64 = 600;
 /// Duration of a fault.
 const DURATION_MS: (u64, u64) = (300, 4_000);
-/// How often one of a datacenter's disks is wiped, in a thousand runs.
+/// Probability, per thousand, that one of a datacenter's disks is wiped during a run.
 const WIPED_PER_MILLE: u64 = 250;
 /// Number of volumes in each datacenter that are sealed while they accept appends.
 const SEALED_UNDER_LOAD: u64 = 2;
@@ -23,7 +23,7 @@ const WAITING_PER_MILLE: u64 = 980;
 
 #[derive(Debug, Clone)]
 pub enum Fault {
-    /// Directions that carry no messages.
+    /// Cuts links. Each pair in `ways` is a direction (from, to) that carries no messages.
     Cut {
         name: &'static str,
         ways: Vec<(usize, usize)>,
@@ -105,7 +105,7 @@ impl World {
         self.schedule(SAFETY_MS, Event::Fault(Fault::Heal));
     }
 
-    /// `number` distinguishes the faults of a run.
+    /// Draws a random fault. `number` is its index in the run, which gives each clock jump a different size.
     fn draw_fault(&mut self, number: u64) -> Fault {
         let (datacenter, node) = (self.rng.index(DATACENTERS), self.rng.index(NODES));
         let other = (datacenter + 1 + self.rng.index(DATACENTERS - 1)) % DATACENTERS;
@@ -130,7 +130,7 @@ impl World {
             10 | 11 => Fault::LeaderChange(Place { datacenter, group }),
             12 | 13 => {
                 // Each clock jumps by a different amount. After equal jumps the wrong clocks could form a majority,
-                // which a guard correctly accepts.
+                // and the clock guard would be right to trust them.
                 let by_ms = i64::try_from(6_000 + 4_000 * number + self.rng.below(1_000)).expect("small");
                 let by_ms = if self.rng.chance(400) { -by_ms } else { by_ms };
                 Fault::ClockJump { datacenter, node, by_ms }
@@ -255,7 +255,7 @@ impl World {
                 subject.offset_ms = subject.offset_base_ms;
             }
             Fault::SlowDisk { datacenter, .. } => self.datacenters[*datacenter].sync_ms_max = SYNC_MS_MAX,
-            _ => {} // it ends by itself
+            _ => {} // the other faults leave nothing to undo
         }
         Ok(())
     }

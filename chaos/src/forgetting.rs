@@ -1,6 +1,6 @@
-//! Simulates one partition of a cluster in which a datacenter is destroyed and forgotten. It tests how the survivors
-//! agree on what is left (`meridian_replicator::Survivors`), and how keys with lost bytes fall back to older versions
-//! (`meridian_index::lost_versions`, `Operation::FallBack`).
+//! Simulates one partition of a cluster in which a datacenter is destroyed and then forgotten (permanently removed). It
+//! tests how the survivors agree on what is left (`meridian_replicator::Survivors`), and how keys with lost bytes fall
+//! back to older versions (`meridian_index::lost_versions`, `Operation::FallBack`).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter writes
 //! to one volume. Each survivor has a prefix of that volume as a mirror, and a part of the first datacenter's log. Then
@@ -146,7 +146,7 @@ impl World {
             0..4 => self.write(if rng.chance(600) { LOST } else { at }, rng).map(drop),
             4..8 => self.pull(at, other, self.sites[other].id, rng.between(1, 3) as usize),
             _ => {
-                // Bytes arrive in order.
+                // Bytes arrive in order, so a mirror is always a prefix of the volume.
                 let more = rng.below(4) * SIZE;
                 self.sites[at].mirror = (self.sites[at].mirror + more).min(self.end);
                 Ok(())
@@ -204,7 +204,7 @@ impl World {
         }
     }
 
-    /// `from` may be a relay of the origin's log.
+    /// Site `to` pulls the log of `origin` from site `from`, which is either the origin itself or a relay.
     fn pull(&mut self, to: usize, from: usize, origin: DatacenterId, entries_max: usize) -> Checked {
         if to == from || self.sites[to].id == origin {
             return Ok(());

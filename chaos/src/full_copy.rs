@@ -3,10 +3,11 @@
 //! stable times and log trimming.
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. There are three datacenters,
-//! and the faults affect the third one. Each call of a copy takes one step, so all other events can happen between two
-//! calls. Logs are trimmed as early as possible.
+//! and the faults affect the third one. A full copy makes one remote call per step, so any other event can happen
+//! between two of its calls. Logs are trimmed as early as possible.
 //!
-//! Invariant: disks are lost only when the others have everything that was acknowledged, so each write must survive.
+//! Invariant: a datacenter loses its disks only when another datacenter has all its acknowledged writes, so every write
+//! must survive.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ const STEPS: u32 = 260;
 /// Maximum number of rounds without faults until everything must be fully replicated.
 const ROUNDS_MAX: u32 = 400;
 const KEYS: u64 = 5;
-/// How often a write only sets tags, in a thousand.
+/// Probability, per thousand, that a write only sets tags.
 const TAGS_PER_MILLE: u64 = 250;
 const BUCKET: BucketId = BucketId([7; 16]);
 /// The datacenter that the faults affect.
@@ -99,7 +100,7 @@ impl Site {
         let machine = PlantedMachine { machine: IndexMachine { datacenter: id, partition: PartitionId(0) }, plant };
         let view = StableView::planted(plant, members.iter().copied(), StableTimes::default());
         let mut site = Self { id, machine, kv: MemoryKv::new(), view, copy: None, outdated_by: None };
-        site.apply(&Command::CountUsage { rows_max: 1 })?; // from the first row on
+        site.apply(&Command::CountUsage { rows_max: 1 })?; // enables usage counting before any row exists
         Ok(site)
     }
 
@@ -341,7 +342,7 @@ impl World {
         let mut members = self.members();
         members.retain(|id| *id != self.sites[at].id);
         if self.now.is_multiple_of(2) {
-            members.reverse(); // either can be the nearest
+            members.reverse(); // varies the member that the copy reads from first
         }
         let preferred = self.sites[at].outdated_by;
         members.sort_by_key(|id| Some(*id) != preferred);
@@ -361,7 +362,7 @@ impl World {
         let Some(mut copying) = self.sites[at].copy.take() else {
             let row = self.sites[at].copy_row()?.filter(|row| row.phase != CopyPhase::Done);
             if let Some(row) = row {
-                self.begin(at, row.reason)?; // continues it
+                self.begin(at, row.reason)?; // resumes the interrupted copy
             } else if self.sites[at].outdated_by.is_some() {
                 self.begin(at, CopyReason::AwayTooLong)?;
             }
@@ -369,7 +370,7 @@ impl World {
         };
         if rng.chance(30) {
             tally.add("copy: restarted in the middle", 1);
-            self.sites[at].outdated_by = None; // only in memory
+            self.sites[at].outdated_by = None; // a restart loses this field, because it is not stored
             return Ok(());
         }
         let Some(effect) = copying.effect.take() else { return Ok(()) };
@@ -411,7 +412,7 @@ impl World {
             CopyEffect::CopyPart { from, view, after } => {
                 let source = &self.sites[number(from)];
                 if view.is_none() && source.copy_row()?.is_some_and(|row| row.is_incomplete()) {
-                    return Ok(CopyEvent::Failed { reason: "it is incomplete, too".to_owned() });
+                    return Ok(CopyEvent::Failed { reason: "the source is incomplete, too".to_owned() });
                 }
                 let (name, kv) = match view.and_then(|name| Some((name, copying.views.get(&name)?.clone()))) {
                     Some(held) => held,

@@ -1,8 +1,8 @@
 //! The work of gateways besides proposing: append needles to volumes, read, and merge the partitions' pages of a LIST.
 //!
-//! Invariants: the primary of a volume stamps each needle above everything that was closed (closed-before-watermark); a
-//! volume accepts no append before the registry contains it; a page of LIST is merged from all partitions
-//! (listing-complete-or-error).
+//! Invariants: the primary of a volume stamps each needle above the volume's closed timestamp
+//! (closed-before-watermark). A volume accepts no append before the registry contains it. A page of LIST is merged from
+//! all partitions (listing-complete-or-error).
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::{Checked, DATACENTERS, NODES, Violation};
 
 /// Number of open volumes in a datacenter.
 const OPEN_VOLUMES: usize = 2;
-/// How often a volume has a second replica in its datacenter, in a thousand.
+/// Probability, per thousand, that a volume has a second replica in its datacenter.
 const REPLICATED_PER_MILLE: u64 = 500;
 /// Delay before a primary without free capacity is tried again.
 const REPLICA_BUSY_MS: u64 = 3;
@@ -79,7 +79,7 @@ impl World {
         Ok(())
     }
 
-    /// An open volume whose primary is alive; created if there are too few.
+    /// Returns an open volume whose primary is alive. Creates a new volume if there are fewer than `OPEN_VOLUMES`.
     fn writable_volume(&mut self, datacenter: usize) -> Result<Option<VolumeId>, ClockError> {
         let (plant, wants_replica) = (self.plant(), self.rng.chance(REPLICATED_PER_MILLE));
         let preferred = self.rng.index(NODES);
@@ -124,7 +124,7 @@ impl World {
         let Some(found) = subject.registry.volumes.get_mut(&volume) else { return Ok(()) };
         if subject.nodes[found.primary].life != life {
             self.tally.add("… un-synced needles lost", 1);
-            let after_ms = self.rng.between(20, 200); // another volume is used
+            let after_ms = self.rng.between(20, 200); // the operation retries on another volume
             self.schedule(after_ms, Event::Step { operation_index });
             return Ok(());
         }

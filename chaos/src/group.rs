@@ -1,9 +1,9 @@
 //! A model of a raft group around the shipped state machine: a log with an uncommitted suffix, one applied state, a
-//! leader. Elections are in `elections`, proposals and what clients see of them in `proposer`.
+//! leader. Elections are in `elections`. Proposals and their responses are in `proposer`.
 //!
 //! The replicas of a group apply the same commands, so one state represents all of them. Invariants: every acknowledged
-//! command is committed and survives every crash; a crash keeps an arbitrary prefix of the other commands, as a new
-//! leader may; a replay of the log from a snapshot gives the same rows.
+//! command is committed and survives every crash. An arbitrary prefix of the uncommitted commands survives a crash, as
+//! in raft. A replay of the log from a snapshot gives the same rows.
 
 use std::collections::VecDeque;
 

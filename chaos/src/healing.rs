@@ -1,8 +1,9 @@
 //! The healed phase: every fault ends, and within a time limit every write must reach every datacenter (C8). Then the
 //! final checks run.
 //!
-//! Invariant (rollback-detected): after a datacenter's disks were restored, each peer either has the same history of
-//! its log, or holds the stream and reports this. Convergence is not required then, because `World` makes no full copy.
+//! Invariant (rollback-detected): after a datacenter's disks were restored, each peer either agrees with the restored
+//! log, or holds (stops) its replication stream and reports the reason. Convergence is not required then, because
+//! `World` makes no full copy.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +90,7 @@ impl World {
                 if watermark.value() < healed {
                     let held_by = watermark.held_by();
                     return Ok(Some(format!(
-                        "{source}→{datacenter}: W_data {:?} held by {held_by:?}",
+                        "{source}→{datacenter}: the data watermark {:?} is held back by {held_by:?}",
                         watermark.value()
                     )));
                 }
@@ -151,7 +152,8 @@ impl World {
         Ok(())
     }
 
-    /// The position of every stream that is not held is in the history of its source, with the same hash.
+    /// Checks that the source's log has the same hash as each stream at that stream's position. Held streams are
+    /// skipped.
     fn check_histories(&mut self) -> Checked {
         for datacenter in 0..DATACENTERS {
             for source in (0..DATACENTERS).filter(|source| *source != datacenter) {
@@ -255,7 +257,7 @@ impl World {
         Ok(print)
     }
 
-    /// C2: no acknowledged write is above the current row; a refused write has not happened.
+    /// C2: no acknowledged write is newer than the current row of its key, and no refused write was committed.
     fn check_winners(&mut self, datacenter: usize) -> Checked {
         for (operation_index, operation) in self.operations.iter().enumerate() {
             let has_happened = self.oracle.commits.contains_key(&operation_index);
@@ -269,7 +271,7 @@ impl World {
             }
             self.tally.add("C2 acknowledged <= winner, at the end", 1);
             if operation.key.0 >= MORTAL && operation.group == self.partitions {
-                continue; // a later deletion may have a lower stamp; its result has its own check
+                continue; // a later bucket deletion may have a lower stamp; see `check_deleted_buckets`
             }
             let winner = match operation.kind {
                 Kind::SetTags => continue, // the row keeps the stamp of its write; `check_rows` compares the tags

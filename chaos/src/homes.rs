@@ -1,12 +1,12 @@
-//! A bucket whose home moves between datacenters (home-takes-all-writes); the simulation's counterpart of `bucket_home`
-//! in `node/object`.
+//! Simulates a bucket whose home moves between datacenters. The home is the one datacenter that accepts the bucket's
+//! writes (home-takes-all-writes). This is the simulation's counterpart of `bucket_home` in `node/object`.
 //!
-//! A move is an agreement like a deletion (`bucket_deletion`). Its coordinator does not check whether the bucket is
-//! empty, but whether the new home has applied all earlier writes. All datacenters send writes to the bucket, wherever
-//! its home is.
+//! A move uses the same two phases as a bucket deletion (`bucket_deletion`). Instead of checking that the bucket is
+//! empty, its coordinator checks that the new home has applied all earlier writes. All datacenters send writes to the
+//! bucket, wherever its home is.
 //!
 //! Invariants: a move is proposed only when every datacenter has committed its write freeze, and the new home has
-//! applied all logs up to their write freezes; the command that lifts a write freeze also sets the home from the
+//! applied all logs up to their write freezes. The command that lifts a write freeze also sets the home from the
 //! catalog.
 
 use std::collections::BTreeMap;
@@ -65,7 +65,8 @@ impl World {
         for group in 0..self.partitions {
             let place = Place { datacenter, group };
             if self.datacenters[datacenter].groups[group].leader.is_some() {
-                self.append(place, &command, Carries::Nothing); // without a leader the write freeze remains
+                // Partitions without a leader are skipped. They stay frozen until `write_freeze_tick` retries.
+                self.append(place, &command, Carries::Nothing);
             }
         }
     }
@@ -81,7 +82,7 @@ impl World {
     pub fn check_home(&mut self, datacenter: usize, key: KeyIndex, stamp: Stamp) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
         if key.0 != HOMELY || is_restored {
-            return Ok(()); // restored disks have lost their write freezes and homes
+            return Ok(()); // a restore loses write freezes and homes, so the rule can't hold
         }
         let seen = self.oracle.datacenters[datacenter].rows.get(&key).map(|mutation| mutation.stamp);
         let before = self.homes.taken.get(&key).copied();
@@ -98,8 +99,8 @@ impl World {
     }
 }
 
-/// Whether a datacenter has applied everything that the others had accepted in the partitions, according to their
-/// reports.
+/// Whether, according to `reports`, datacenter `who` has applied all partition logs of the other datacenters up to
+/// their write freezes.
 pub fn has_all(reports: &BTreeMap<usize, WriteFreezeReport>, who: usize, partitions: usize) -> bool {
     let Some(there) = reports.get(&who) else { return false };
     let others = reports.iter().filter(|(member, _)| **member != who);

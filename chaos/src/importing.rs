@@ -1,10 +1,11 @@
-//! Datacenters whose clients write, delete and remove versions while one of them imports the same keys from another
-//! store (import-yields).
+//! Simulates clients that write and delete keys in all datacenters while one datacenter imports the same keys from
+//! another S3 store, the source (import-yields).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter imports
 //! each key repeatedly, as the passes of an import do, and the source changes meanwhile. Logs are exchanged late and in
 //! pieces, so that the import does not know what clients do elsewhere. At the end, the import removes the delete
-//! markers that kept it from restoring deleted keys. It may not know all writes then either.
+//! markers that kept it from restoring deleted keys. Even then, some client writes may not have reached the importing
+//! datacenter.
 //!
 //! Invariant: a key shows the last write or delete of a client, regardless of what is imported and in which order. Only
 //! keys that no client has touched show the source's version.
@@ -31,7 +32,7 @@ const KEYS: u64 = 4;
 const SITES: usize = 3;
 const IMPORTING: usize = 0;
 const BUCKET: BucketId = BucketId([9; 16]);
-/// The time of the source's first version, since 1970.
+/// The time of the source's first version, in milliseconds since the Unix epoch.
 const SOURCE_MS: u64 = 1_600_000_000_000;
 
 struct Site {

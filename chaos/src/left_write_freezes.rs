@@ -1,8 +1,9 @@
-//! Write freezes whose coordinator crashed, or whose lift message was lost (freeze-bucket-everywhere); the simulation's
-//! counterpart of `left_write_freezes` in `node/object`.
+//! Cleans up write freezes that were left behind, because their coordinator crashed or the message that lifts them was
+//! lost (freeze-bucket-everywhere). A write freeze blocks writes to a bucket during one attempt to delete the bucket or
+//! to move its home. This is the simulation's counterpart of `left_write_freezes` in `node/object`.
 //!
 //! Invariants: an attempt is over once its catalog's write freeze is lifted, and only the coordinating datacenter
-//! reports this; after a heal, only deleted buckets have write freezes.
+//! reports this. After all faults have ended, only deleted buckets have write freezes.
 
 use std::collections::BTreeSet;
 
@@ -113,7 +114,8 @@ impl World {
         }
     }
 
-    /// A bucket that is not deleted and accepts no writes here, with the attempt that holds the write freeze.
+    /// Finds a bucket that is still frozen here although it is not deleted. Returns its name and the attempt that froze
+    /// it.
     pub fn write_freeze_left(&self, datacenter: usize) -> Checked<Option<(&'static str, WriteFreezeAttempt)>> {
         for group in 0..self.partitions {
             for (bucket, attempt) in self.write_freezes_of(datacenter, group)? {

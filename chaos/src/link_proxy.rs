@@ -12,9 +12,9 @@
 //! ```
 //!
 //! Invariants: a direction of a connection buffers at most `BUFFER_SIZE_MAX` bytes, and a proxy has at most
-//! `CONNECTIONS_MAX` connections; bytes are delivered in order and unchanged or not at all, and nothing is delivered
-//! after lost bytes; no connection is established while a direction is cut, because TCP's handshake needs both;
-//! dropping the proxy ends everything that it started.
+//! `CONNECTIONS_MAX` connections. Bytes are never reordered or changed, and nothing is delivered after lost bytes. No
+//! connection is established while a direction is cut, because TCP's handshake needs both directions. Dropping the
+//! proxy ends everything that it started.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -41,8 +41,8 @@ use counters::Tally;
 use pacer::Pacer;
 use pump::{Broken, Pump};
 
-/// Maximum bytes in transit in one direction of one connection. Above the bandwidth-delay product of 50 Mbit/s and 150
-/// ms.
+/// Maximum bytes in transit in one direction of one connection. This is enough to fill a 50 Mbit/s link with a delay of
+/// 150 ms.
 pub const BUFFER_SIZE_MAX: usize = 1 << 20;
 /// Maximum connections of one proxy, including those in a blackhole. Further connections wait without being accepted.
 pub const CONNECTIONS_MAX: usize = 1024;
@@ -99,7 +99,7 @@ impl LinkProxy {
 
 impl Drop for LinkProxy {
     fn drop(&mut self) {
-        self.accepting.abort(); // this also drops the set of its connections
+        self.accepting.abort(); // the task owns the connection tasks, so they end too
     }
 }
 
@@ -159,7 +159,7 @@ async fn serve(mut client: TcpStream, link: &Link) {
     };
     if is_broken {
         for stream in [Some(&client), server.as_ref()].into_iter().flatten() {
-            let _ = stream.set_zero_linger(); // closing it sends RST
+            let _ = stream.set_zero_linger(); // with zero linger, closing the socket sends RST instead of FIN
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Simulates a datacenter that is destroyed while its links to two destinations stall. It tests the production rule for
-//! loss budgets (`meridian_replicator::LossBudget`, `loss-within-budget`).
+//! loss budgets (`meridian_replicator::LossBudget`, `loss-within-budget`). A loss budget limits the time span of
+//! acknowledged writes that may be lost with a datacenter.
 //!
 //! This is a small simulation, separate from `World`. Each seed runs several instances of it. A destination has
 //! everything up to the last moment at which its link worked, and reports only over a working link.
@@ -18,7 +19,7 @@ const STEPS_MAX: u64 = 2_000;
 const STEP_MS: u64 = 100;
 /// A link that is silent for this long counts as cut.
 const SILENCE_MS: u64 = 15_000;
-/// How long a write waits for its copy.
+/// How long a write waits to be stored at a destination before it fails.
 const WAIT_MS: u64 = 10_000;
 /// The initial time of the clock, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_795_170_475_000;

@@ -1,9 +1,10 @@
 //! Simulates a datacenter that restarts after all its disks were lost. One simulation tests when a datacenter may be
-//! founded again (`meridian_topology::judge_lost_disks`). The other tests how much data the other datacenters report as
-//! at risk meanwhile (`meridian_replicator::exposed`).
+//! founded again, that is, start over with new raft groups (`meridian_topology::judge_lost_disks`). The other tests how
+//! much data the other datacenters report as at risk meanwhile (`meridian_replicator::exposed`).
 //!
 //! Both are small simulations, separate from `World`. In the second one, every datacenter reports exactly what it has.
-//! The check is that no loss exceeds the exposure that was shown just before it (C12).
+//! It checks that no loss exceeds the exposure, which is the amount of data that was reported as at risk just before
+//! the loss (C12).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +92,7 @@ struct Cluster {
     writes: Vec<Write>,
     /// Datacenters that are recovering their data, and whether their volumes are registered again.
     lost: BTreeMap<usize, bool>,
-    /// Earlier reports.
+    /// An older report of each datacenter, which `check_old_report` uses as its last report before it went silent.
     reported: BTreeMap<usize, HoldingReport>,
 }
 
@@ -214,7 +215,7 @@ impl Cluster {
             self.reported.clear();
             return Ok(());
         }
-        // Without a volume, a report does not say whether all others mirror everything.
+        // Skip a report without volume bytes, because it does not show which datacenters mirror the later writes.
         if let Some(own) = self.reported.get(&datacenter).filter(|own| own.volume_bytes > 0) {
             let others = || (0..self.count).filter(|other| *other != datacenter);
             let own_writes = self.writes.iter().filter(|write| write.owner == datacenter);

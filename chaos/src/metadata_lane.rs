@@ -1,11 +1,11 @@
-//! The metadata lane: pulls logs, serves them, and performs the effects of the shipped streams; the simulation's
-//! counterpart of the lane in `node/replication`. A log whose origin does not respond is pulled from the third
-//! datacenter (`any-member-relays`). Each such pull also sends a hello to the origin. Relaying ends when the origin
-//! responds. Otherwise two datacenters could relay for each other forever, and neither would notice that the origin is
-//! back.
+//! The metadata lane replicates logs between datacenters. It pulls logs, serves them, and performs the I/O that the
+//! production `Stream` state machines request. This is the simulation's counterpart of the lane in `node/replication`.
+//! A log whose origin does not respond is pulled from the third datacenter (`any-member-relays`). Each such pull also
+//! sends a hello to the origin. Relaying ends when the origin responds. Otherwise two datacenters could relay for each
+//! other forever, and neither would notice that the origin is back.
 //!
-//! It also passes late and duplicated responses to the streams. A shell need not do this, but the streams must tolerate
-//! it. Invariant: each pull of a stream ends with a response or a timeout.
+//! The lane also passes late and duplicated responses to the streams. Production code need not do this, but the streams
+//! must tolerate it. Invariant: each pull of a stream ends with a response or a timeout.
 
 use meridian_index::queries;
 use meridian_replicator::{
@@ -29,7 +29,7 @@ const LONG_POLL_MS: u64 = 2_000;
 const PULL_DEADLINE_MS: u64 = 3_000;
 /// Maximum age of a reading of a peer's clock.
 const CLOCK_READING_MS_MAX: u64 = 150;
-/// How often a source sends fewer entries than it could, in a thousand.
+/// Probability, per thousand, that a source sends fewer entries than it could.
 const SHORT_BATCH_PER_MILLE: u64 = 300;
 
 impl World {
@@ -71,8 +71,8 @@ impl World {
             return None;
         }
         let relay = DATACENTERS - place.datacenter - source;
-        // A joining datacenter has not copied the members' data yet. The other datacenters' copies of a restored
-        // datacenter's log no longer match its history.
+        // Do not relay while any datacenter is joining or was restored. A joining datacenter has not copied the
+        // members' data yet. The other datacenters' copies of a restored datacenter's log no longer match its history.
         let is_member = |datacenter: usize| {
             let subject = &self.datacenters[datacenter];
             !subject.members.is_empty() && subject.joined_at.is_none() && !subject.restored
@@ -151,7 +151,7 @@ impl World {
             }
             PullDecision::UpToDate if head.closed > cursor.applied_through => Vec::new(),
             PullDecision::UpToDate => return Ok(None),
-            // Only the origin itself can report that its log does not continue a cursor.
+            // A relay has only a copy of the log, so it must not refuse a cursor. Only the origin may do that.
             _ if origin != self.datacenters[place.datacenter].id => return Ok(Some(PullOutcome::NotServing)),
             PullDecision::NeedsFullSync => return Ok(Some(PullOutcome::NeedsFullSync)),
             PullDecision::Refuse(refusal) => return Ok(Some(PullOutcome::Refused(self.refusal(place, &refusal)))),

@@ -1,7 +1,7 @@
 //! The links between the datacenters: delay, loss, duplication, reordering, and cuts in either direction.
 //!
-//! They carry the messages that the shells would send: pulls of logs, reports of volumes, ranges of mirrors. They do
-//! not interpret the content. Invariant: whether a message arrives, when, and how often depends only on the run's
+//! The links carry the messages that real nodes would send: log pulls, volume reports and byte ranges for mirrors. They
+//! do not interpret the content. Invariant: whether a message arrives, when, and how often depends only on the run's
 //! random numbers; a message is lost if the link is cut when it would arrive.
 
 use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};

@@ -1,5 +1,6 @@
-//! A node of the simulation: its wall clock, which faults change, and the shipped clock guard with its bound on disk.
-//! It leads groups and is the primary of volumes; both have their own modules.
+//! A simulated node. It has a wall clock, which faults change, and the production `ClockGuard`, which issues stamps.
+//! The guard keeps an upper bound for its stamps on disk. A node also leads groups and is the primary of volumes; those
+//! roles have their own modules.
 //!
 //! Invariant: a restart loses the state of the guard but keeps the bound. A bound counts only after it is synced
 //! (stamps-below-durable-bound).
@@ -60,7 +61,8 @@ impl Node {
         let ours_ms = wall.unix_ms().cast_signed() - now_ms.cast_signed();
         let fresh = self.peer_clocks.values().filter(|(_, at_ms)| at_ms + PEER_CLOCK_FRESH_MS >= now_ms);
         let offsets: Vec<i64> = fresh.map(|(theirs_ms, _)| theirs_ms - ours_ms).collect();
-        // The guard stores the results of these two checks: `next` and `bound_wanted` refuse accordingly.
+        // The results can be ignored here. The guard remembers a failed check, and `next` and `bound_wanted` then
+        // refuse.
         let _ = self.guard.check_peers(&[], &offsets);
         let _ = self.guard.check_wall(wall, now_ms);
         let wanted = self.guard.bound_wanted(wall).filter(|_| self.bound_syncing.is_none());

@@ -2,8 +2,8 @@
 //! the row that each key must show there, and the conflicts that must be recorded.
 //!
 //! The oracle learns from proposals and responses, and never reads a row of the state machines. Invariants: a mutation
-//! is added once, when its command is applied at its origin; what a datacenter has applied is a set of stamps, so that
-//! renumbered histories are detected.
+//! is added once, when its command is applied at its origin. Applied mutations are tracked by stamp and not by log
+//! position, so that a log whose positions were reused is detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -49,7 +49,7 @@ pub struct DatacenterModel {
 
 #[derive(Debug, Clone, Default)]
 pub struct GroupModel {
-    /// Number of own entries in this history.
+    /// Number of entries that this datacenter itself has written to the group's log.
     pub own_count: u64,
     /// Stamps of all mutations that are applied here.
     pub applied: BTreeSet<Stamp>,
@@ -99,7 +99,7 @@ impl Oracle {
     /// Records that a mutation is committed at its origin as the next entry of `group`'s log.
     ///
     /// # Errors
-    /// The operation was committed before, or its stamp is not above what could be read here.
+    /// The operation was committed before, or its stamp is not above that of the row that it overwrites.
     pub fn commit(&mut self, group: usize, place: OriginCursor, mut mutation: Mutation) -> Checked<Rc<Mutation>> {
         let datacenter = mutation.origin;
         let stamps = self.commits.entry(mutation.operation_index).or_default();

@@ -1,15 +1,15 @@
 //! Deliberate bugs that test the checkers. A bug is either behind a switch in the production state machines, or in the
-//! simulation's shells.
+//! simulation's shells (the code that performs I/O for those state machines).
 //!
-//! Invariants: this is the only `Plant` besides `Sound` (docs/adr/0015); a shell bug is a plausible shortcut of a shell
-//! and changes nothing in the shipped crates.
+//! Invariants: `Sown` is the only implementation of `Plant` besides the bug-free `Sound` (docs/adr/0015). A shell bug
+//! is a shortcut that real code might plausibly take, and it changes nothing in the production crates.
 
 use meridian_types::{Plant, Planted};
 
 /// One bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlantedBug {
-    /// In the shipped code, at the line that uses the switch.
+    /// A bug in the production code, behind a `Planted` switch.
     Core(Planted),
     Shell(ShellMistake),
 }
@@ -25,7 +25,7 @@ pub enum ShellMistake {
     UncommittedClosedTold,
     /// A proposal with an unknown outcome is retried under a new request id (retry-under-request-id).
     FreshRequestOnRetry,
-    /// A session is admitted when only one partition has applied what it has seen (session-waits-for-token).
+    /// A session's request waits for only one partition to reach its causal token (session-waits-for-token).
     SessionWaitsForOnePartition,
     /// A home moves to a datacenter that has not applied all earlier writes (home-takes-all-writes).
     HomeMovesUnprepared,

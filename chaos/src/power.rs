@@ -9,7 +9,8 @@ use crate::workload::State;
 use crate::world::{Event, World};
 use crate::{Checked, NODES};
 
-/// How long a datacenter is down while its disks are restored: longer than any clock was ahead before.
+/// How long a datacenter is down while its disks are restored. It exceeds the lead of any clock, so that stamps after
+/// the restore are above the stamps that were lost.
 const RESTORE_MS: u64 = 5_000;
 /// Maximum error of a clock at a boot. Stamps that a node issues before it has compared its clock with its peers have
 /// the same error, and a run must last longer than that.
@@ -51,7 +52,7 @@ impl World {
             return Ok(());
         }
         if (subject.offset_ms - subject.offset_base_ms).abs() > BOOT_OFFSET_MS_MAX {
-            subject.offset_ms = subject.offset_base_ms; // the boot has corrected the clock
+            subject.offset_ms = subject.offset_base_ms; // a boot corrects any larger clock error
         }
         subject.restart(now_ms);
         if node == DRIVER {
@@ -83,8 +84,9 @@ impl World {
             self.crash(datacenter, node, RESTORE_MS)?;
             let (alive, life) =
                 (self.datacenters[datacenter].nodes[node].alive, self.datacenters[datacenter].nodes[node].life);
-            debug_assert!(!alive, "just crashed");
-            self.datacenters[datacenter].nodes[node].life = life + 1; // even if it was down before
+            debug_assert!(!alive, "the node must be down after a crash");
+            // A new `life` cancels the pending restart of a node that was already down.
+            self.datacenters[datacenter].nodes[node].life = life + 1;
             self.schedule(RESTORE_MS, Event::NodeUp { datacenter, node, life: life + 1 });
         }
         self.datacenters[datacenter].restore(&copy);

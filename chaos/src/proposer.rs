@@ -1,9 +1,9 @@
-//! The proposer of a group: stamps and proposes mutations, and returns their outcomes; the simulation's counterpart of
-//! `node/meta`. Elections and closing are in `elections`.
+//! The proposer of a group stamps and proposes mutations, and returns their outcomes. This is the simulation's
+//! counterpart of `node/meta`. Elections and closing are in `elections`.
 //!
-//! Invariants: stamps are issued in the order of the log, unless a fault swaps two; the clock observes a mutation's
-//! chunk stamps before it is stamped, and remote stamps before their batch is proposed (stamps-only-rise,
-//! closed-before-watermark); a refused stamp is replaced by a greater one.
+//! Invariants: stamps are issued in the order of the log, unless a fault swaps two. The clock advances past the stamps
+//! of a mutation's chunks before the mutation is stamped. It also advances past remote stamps before their batch is
+//! proposed (stamps-only-rise, closed-before-watermark). A refused stamp is replaced by a greater one.
 
 use meridian_index::{Command, Outcome, Proposal, RemoteOutcome, Response, queries};
 use meridian_replicator::{Batch, ClockError, Event as StreamEvent, LogEntry};
@@ -17,7 +17,7 @@ use crate::{Checked, Violation};
 
 /// Maximum number of proposals in one command.
 const PROPOSALS_IN_COMMAND_MAX: usize = 8;
-/// How often two waiting proposals are proposed out of stamp order, in a thousand.
+/// Probability, per thousand, that two waiting proposals are proposed out of stamp order.
 const OUT_OF_ORDER_PER_MILLE: u64 = 150;
 
 impl World {
@@ -93,7 +93,8 @@ impl World {
         let datacenter = &mut self.datacenters[place.datacenter];
         let id = datacenter.id;
         if is_observed {
-            datacenter.nodes[leader].guard.observe(request.seen); // closed-before-watermark: above its chunks
+            // A mutation must be stamped above the stamps of its chunks (closed-before-watermark).
+            datacenter.nodes[leader].guard.observe(request.seen);
         }
         let stamped = self.node_stamp(place.datacenter, leader);
         if let Ok(timestamp) = stamped {

@@ -1,11 +1,11 @@
-//! Reclaim in the simulation: the needles of reclaimable rows are deleted by their owner, the rows are dropped, mirrors
-//! take over the deletes, and logs are trimmed; the simulation's counterpart of `reclaim` and `delete_sets` in
-//! `node/replication`.
+//! Reclaims the space of overwritten and deleted versions. The datacenter that owns their needles (stored chunks)
+//! deletes them, and the rows are dropped. Mirrors copy the deletes, and logs are trimmed. This is the simulation's
+//! counterpart of `reclaim` and `delete_sets` in `node/replication`.
 //!
 //! Invariants: a needle that an object refers to anywhere is never deleted; once everything has healed, every mirror
 //! has all deletes of its source. A restored datacenter has old rows again, so these checks are skipped after a
-//! restore. It also needs old log entries, so trimming stops once the disks are copied. Logs are never trimmed in runs
-//! in which a datacenter joins late, because it reads them from the start.
+//! restore. A restored datacenter also needs old log entries, so trimming stops once its disks have been backed up.
+//! Logs are never trimmed in runs in which a datacenter joins late, because it reads them from the start.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ const ROWS_COUNTED_MAX: u32 = 5;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MirrorDeletes {
     pub known: BTreeSet<u64>,
-    /// How many entries of the source's journal were taken over.
+    /// How many entries of the source's delete journal this mirror has processed.
     taken: usize,
 }
 
@@ -48,7 +48,7 @@ impl MirrorDeletes {
 
     fn take(&mut self, journal: &[u64]) {
         self.known.extend(journal.iter().skip(self.taken));
-        self.taken = self.taken.max(journal.len()); // a late report has fewer
+        self.taken = self.taken.max(journal.len()); // a delayed report may contain a shorter journal
     }
 }
 
@@ -90,7 +90,8 @@ impl World {
         if self.datacenters.iter().any(|datacenter| datacenter.restored) {
             return Ok(());
         }
-        // A datacenter that joined late is still applying the earlier writes of the others.
+        // Skip a datacenter that joined late. It replays old logs, so it may show versions that were reclaimed long
+        // ago.
         let serving = |datacenter: &usize| *datacenter != JOINING || !self.joins_late();
         let query =
             VersionListQuery { prefix: row.key.as_str().to_owned(), limit: usize::MAX, ..VersionListQuery::default() };
@@ -122,7 +123,7 @@ impl World {
         }
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
         if self.joins_late() || is_restored || !self.disk_copies.is_empty() {
-            return Ok(()); // the whole logs are still needed
+            return Ok(()); // a joining or restored datacenter needs old log entries, so nothing is trimmed
         }
         let subject = &self.datacenters[place.datacenter];
         let kv = &subject.groups[place.group].kv;

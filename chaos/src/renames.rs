@@ -1,13 +1,13 @@
 //! Simulates renames that move no bytes (`meridian_index`, `moves`) in three partitions of one datacenter. The old key
 //! lends its chunks (a loan), and the new key takes them. The coordinator of a rename may fail between any two steps.
 //! Meanwhile clients write and delete the same keys, old versions are reclaimed, and a search deletes needles without
-//! rows. Another datacenter reads the logs, each at its own speed. Half of the runs end with the loss of the first
-//! datacenter, and the other one completes its renames.
+//! rows. Another datacenter reads the partitions' logs, each log at a different speed. Half of the runs end with the
+//! loss of the first datacenter, and the other one completes its renames.
 //!
-//! This is a small simulation, separate from `World`. It checks the following: the bytes of every visible object exist;
-//! when all loans have ended, no two keys have the same bytes; an object without other changes is visible under one of
-//! its names throughout its rename; in the end the other datacenter has the same objects, and would delete none of
-//! their bytes if it had to reclaim them.
+//! This is a small simulation, separate from `World`. It checks that the bytes of every visible object exist. When all
+//! loans have ended, no two keys may share bytes. An object without other changes must be visible under one of its
+//! names throughout its rename. In the end the other datacenter must have the same objects, and its own reclaim must
+//! delete none of their bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +36,8 @@ const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const BUCKET: BucketId = BucketId([7; 16]);
 const START_MS: u64 = 1_790_000_000_000;
 const RULE: &str = "C2 a renamed object keeps its bytes";
-/// Horizons lag by at most this many stamps. The distance is small enough that some moves are older than a horizon.
+/// A partition's horizon is the time before which unreferenced needles may be deleted. It lags by at most this many
+/// stamps, which is so little that it overtakes some renames in progress.
 const HORIZON_DISTANCE_MAX: u64 = 40;
 /// Entries of a log that the other datacenter reads at once.
 const ENTRIES_MAX: u64 = 8;
@@ -123,7 +124,7 @@ struct Renames {
     delayed: Vec<Rename>,
     written: Vec<ChunkRef>,
     deleted: BTreeSet<(VolumeId, NeedleKey)>,
-    /// The partitions that a search for unused needles has read, as they were then.
+    /// Snapshots of the partitions that the current search for unused needles has read so far.
     views: [Option<MemoryKv>; PARTITIONS],
 }
 
@@ -367,7 +368,7 @@ impl Renames {
                 self.advance(place, rng, tally)?;
             }
             if visible(&self.partitions)?.contains_key(&from) {
-                break; // its coordinator has failed
+                break; // the old name is still visible, so the rename did not complete
             }
             from = to;
         }
@@ -486,7 +487,7 @@ impl Renames {
     }
 }
 
-/// No rename is in progress, so each needle is in one object.
+/// Checks that no needle belongs to two objects. This holds only while no rename is in progress.
 fn check_owners(partitions: &[Group; PARTITIONS]) -> Checked {
     let mut owners = BTreeMap::new();
     for (index, body) in visible(partitions)? {

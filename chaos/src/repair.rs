@@ -5,8 +5,8 @@
 //! are alive, but some of their plans are committed late, as by a leader that was replaced. Some volumes belong to this
 //! datacenter, others are mirrored here.
 //!
-//! Invariant: a disk is lost only if, according to the rows, every volume on it has another complete file. So only a
-//! wrong repair step can lose the last file.
+//! Invariant: a disk is lost only if, according to the control group's rows, every volume on it has another complete
+//! file. So only a wrong repair step can lose the last file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,7 +123,7 @@ impl Datacenter {
             tree.add_node(own(), &node.rack, *id, usable).map_err(|error| broken(error.to_string()))?;
         }
         let placed = Policy::new(code, 0).select_local(&tree, own(), Some(self.any(rng)));
-        let Ok(LocalSet { primary, secondaries }) = placed else { return Ok(()) }; // one rack is too small for it
+        let Ok(LocalSet { primary, secondaries }) = placed else { return Ok(()) }; // the racks can't fit this code
         let created = Timestamp::from_raw(1);
         let replicas: Vec<NodeId> = secondaries.iter().copied().chain([primary]).collect();
         let created = Command::CreateVolume { code, primary, secondaries, mirrors: Vec::new(), created };
@@ -258,7 +258,8 @@ impl Datacenter {
         let steps = plan_repair_planted(self.control.plant, &rows.state(nodes.collect()), BUDGET);
         for step in &steps {
             let Some(command) = rows.command(*step, Timestamp::from_raw(1)) else { continue };
-            // A copy names the replicas that it was planned on, so it may be committed at any time.
+            // Delaying `BeginCopy` must be safe. It lists the replicas that the plan assumed, so a stale plan is
+            // refused.
             if matches!(command, Command::BeginCopy(_)) && rng.chance(300) {
                 self.late.push(command);
             } else {
@@ -342,7 +343,7 @@ impl Datacenter {
         let rows = self.rows()?;
         let replicas = || rows.volumes().iter().flat_map(|record| record.replicas().map(|node| (record.id, node)));
         let mirrors = || rows.mirrors().map(|(volume, node, _)| (volume, node));
-        // Nothing can be fetched from a lost datacenter, so the existing mirrors stay on their nodes.
+        // Nothing can be fetched from a lost datacenter, so its mirrors are not required to be complete.
         let fetched = mirrors().filter(|_| !self.source_is_lost);
         for (volume, id) in replicas().chain(fetched) {
             let node = &self.nodes[&id];

@@ -17,7 +17,7 @@ use crate::planted::Sown;
 use crate::world::{Event, World};
 use crate::{Checked, NODES, Violation};
 
-/// The epoch of all appends, and that of the seal that ends them.
+/// All appends use the epoch `FIRST`. Sealing raises the volume's epoch to `SEALED`.
 pub const FIRST: Epoch = Epoch(1);
 pub const SEALED: Epoch = Epoch(2);
 /// Latency between two nodes of a datacenter, in milliseconds.
@@ -281,7 +281,7 @@ impl World {
                     let (attempt, began) = (sent.attempt, matches!(sent.event, SecondaryEvent::Begin { .. }));
                     if attempt == 0 {
                         replicas.sent.remove(&request);
-                        continue; // a notification
+                        continue; // attempt 0 marks a notification, which gets no response
                     }
                     let of = NodeId(node as u32);
                     let event = match outcome {
@@ -395,7 +395,7 @@ impl World {
             let file = &replicas.files[node];
             let (durable, committed) = (file.durable, file.committed);
             if file.missing || file.fenced || subject.sealed {
-                continue; // the file alone determines the response
+                continue; // this replica accepts no more appends, so it needs no state machine
             }
             if !is_primary {
                 replicas.secondary = Some(Secondary::planted(plant, FIRST, durable, committed));
@@ -408,9 +408,9 @@ impl World {
         Ok(())
     }
 
-    /// Wipes a disk: all its replicas are lost, except those of volumes that are being sealed. There the wiped replica
-    /// may be the only one that answered the fence request, and may have reported bytes that the other replica does not
-    /// have. Wiping it would be a second simultaneous failure.
+    /// Wipes a disk: all its replicas are lost, except those of volumes that are being sealed. In such a volume, the
+    /// wiped replica may be the only one that answered the fence request, and may have reported bytes that the other
+    /// replica does not have. Wiping it would be a second simultaneous failure.
     pub fn wipe_replicas(&mut self, datacenter: usize, node: usize) {
         let mut wiped = Vec::new();
         for volume in self.datacenters[datacenter].registry.volumes.values_mut() {

@@ -9,7 +9,7 @@ pub struct Rng {
 
 impl Rng {
     pub fn new(seed: u64) -> Self {
-        Self { state: mix(seed ^ 0x6d65_7269_6469_616e) } // neighbouring seeds give unrelated numbers
+        Self { state: mix(seed ^ 0x6d65_7269_6469_616e) } // mixing makes neighbouring seeds unrelated
     }
 
     pub fn next(&mut self) -> u64 {
@@ -46,7 +46,7 @@ impl Rng {
     }
 }
 
-/// Spreads each bit over all bits; also used to hash the trace of a run.
+/// The SplitMix64 hash function: each input bit affects all output bits. It also hashes the trace of a run.
 pub fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

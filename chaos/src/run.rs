@@ -20,7 +20,7 @@ pub const FAULTS_MIN: u64 = 5;
 /// Parameters of a run, besides its seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// Number of partitions without the catalog; drawn from 1 to 3 if not given.
+    /// Number of partitions, not counting the catalog; drawn from 1 to 3 if not given.
     pub partitions: Option<usize>,
     /// How often in a thousand runs a datacenter's disks are restored.
     pub restore_per_mille: u64,

@@ -1,10 +1,11 @@
-//! Sealing of a volume with two replicas, with the shipped `Sealing`; the simulation's counterpart of control and of
-//! `node/volume-replicas` (seal-keeps-acknowledged).
+//! Seals a volume with two replicas, that is, ends its appends and fixes its final length. The decision comes from the
+//! production `Sealing`. This is the simulation's counterpart of control and of `node/volume-replicas`
+//! (seal-keeps-acknowledged).
 //!
-//! The control group sends a fence request to both nodes; some requests are lost. It decides with the responses that
-//! arrive. Without a complete replica the volume stays *sealing*, and control retries. Invariants: a replica records
-//! the epoch after its write in progress has ended, and only then reports its length; everything that was committed is
-//! below the sealed length.
+//! The control group sends a fence request to both nodes, which makes them refuse further appends and report their
+//! lengths. Some requests are lost. The control group decides with the responses that arrive. Without a complete
+//! replica the volume stays *sealing*, and control retries. Invariants: a replica records the epoch after its write in
+//! progress has ended, and only then reports its length; everything that was committed is below the sealed length.
 
 use meridian_types::{NodeId, VolumeId};
 use meridian_volume_replicas::protocol::primary::Event as PrimaryEvent;
@@ -17,9 +18,9 @@ use crate::{Checked, NODES, Violation};
 
 /// Latency between control and a node, in milliseconds.
 const CALL_MS: (u64, u64) = (1, 60);
-/// How often a request is lost, in a thousand.
+/// Probability, per thousand, that a fence request is lost.
 const LOST_PER_MILLE: u64 = 200;
-/// When control decides with the responses that it has, and when it retries.
+/// How long control waits for responses before it decides, and how long it pauses before a retry.
 const DECIDE_MS: (u64, u64) = (150, 400);
 
 impl World {

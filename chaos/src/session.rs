@@ -1,6 +1,6 @@
-//! Clients that move between datacenters and carry a causal token (session-waits-for-token): this tests the production
-//! `CausalToken` and its text form. A request waits until W_meta of each origin in its token has reached that origin's
-//! stamp.
+//! Clients that move between datacenters and carry a causal token (session-waits-for-token). This tests the production
+//! `CausalToken` and its text form. A token holds one stamp per origin datacenter. A request waits until the local
+//! metadata watermark (W_meta) for each origin has reached that stamp.
 //!
 //! C5: in every datacenter that admits a session, a read of a key returns the version that the session has seen or a
 //! greater one. This also holds if the session learnt of the version from another session. The session's writes win
@@ -161,7 +161,7 @@ impl World {
     fn shows(&self, datacenter: usize, wanted: &CausalToken) -> Checked<bool> {
         for (origin, through) in wanted.iter().filter(|(origin, _)| *origin != id_of(datacenter)) {
             let mut applied = Vec::new();
-            // With the planted bug: only one partition, as if the session had seen nothing else.
+            // The planted bug checks only the first partition instead of all groups.
             let catalog_too = !self.has_bug(ShellMistake::SessionWaitsForOnePartition);
             let groups = &self.datacenters[datacenter].groups;
             for group in groups.iter().take(if catalog_too { groups.len() } else { 1 }) {
@@ -179,7 +179,8 @@ impl World {
         self.tally.add("C5 a session sees what it has seen", 1);
         let row = self.row(datacenter, key)?.map(|row| row.stamp);
         row.into_iter().for_each(|stamp| seen.note(stamp));
-        // If a tombstone is removed, all members have applied its delete.
+        // A tombstone is removed only after all members have applied its delete. So a missing row counts as that
+        // delete, and its stamp need not be in the token.
         let shown = row.or_else(|| self.oracle.deleted(datacenter, key));
         let floor = self.sessions[session].floors.get(&key).copied();
         if shown < floor {

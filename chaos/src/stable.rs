@@ -1,12 +1,13 @@
-//! Stable times in the simulation: members exchange their committed reports. Each member uses the production
-//! `StableView` to compute the times that all members have reached, and commits them in its groups. This is the
-//! simulation's counterpart of `stable` in `node/replication`. It also lets the third datacenter join late
-//! (silent-member-counts-zero).
+//! Stable times in the simulation. A stable time is a time up to which every member has every write. Members exchange
+//! reports of their committed replication progress. Each member uses the production `StableView` to compute the times
+//! that all members have reached, and commits them in its groups. This is the simulation's counterpart of `stable` in
+//! `node/replication`. It also lets the third datacenter join late (silent-member-counts-zero).
 //!
 //! Invariants: a view starts at the locally committed times, and its reports do not survive a crash. A joining
 //! datacenter starts only after every member includes it in the stable times. It serves clients only once it has
 //! everything that the members had. Otherwise its writes would be concurrent with rows that the members have already
-//! removed. Nothing is reclaimable before its successor is durable wherever it must be (reclaim-after-all-members).
+//! removed. A version is not reclaimable until the version that replaced it is durable in every datacenter that must
+//! store it (reclaim-after-all-members).
 
 use meridian_index::{Command, queries};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
@@ -85,8 +86,8 @@ impl World {
         Ok(())
     }
 
-    /// reclaim-after-all-members: a group has committed stable times. Everything that became reclaimable has successors
-    /// whose bytes are durable in every member that mirrors their volumes.
+    /// Runs after a group has committed stable times. For each row that became reclaimable, checks that the bytes of
+    /// the version that replaced it are durable in every member that mirrors them (reclaim-after-all-members).
     pub fn check_reclaimable(&mut self, place: Place) -> Checked {
         let kv = &self.datacenters[place.datacenter].groups[place.group].kv;
         let released = queries::stable(kv).map_err(unreadable)?;
@@ -120,7 +121,7 @@ impl World {
         self.reclaim(place)
     }
 
-    /// A member applies the entry by which the third datacenter joins; the last member to do so lets it start
+    /// A member learns that the third datacenter joins. The third datacenter starts once all members have learned this
     /// (silent-member-counts-zero).
     pub fn count_joining(&mut self, datacenter: usize) -> Checked {
         let joining: DatacenterId = id_of(JOINING);
@@ -128,8 +129,8 @@ impl World {
         if !subject.members.contains(&joining) {
             subject.members.push(joining);
             subject.stable.add_member(joining);
-            // Everything that all members had before the new datacenter joined is already stable, even if it is not
-            // committed yet.
+            // Everything that all members had before the new datacenter joined is already stable, even if that stable
+            // time is not committed yet. So `check_reclaimable` must not expect those bytes in the new datacenter.
             let passed = subject.stable.times().data;
             for group in &mut subject.groups {
                 group.reclaim_checked = group.reclaim_checked.max(passed);

@@ -1,5 +1,6 @@
-//! The search for needles of failed writes in the simulation; the counterpart of `unused_needles` in
-//! `node/replication`.
+//! Finds and deletes the needles (stored chunks) that failed writes left behind. Only needles older than the horizon
+//! are deleted, because partitions refuse new rows that refer to such needles. This is the simulation's counterpart of
+//! `unused_needles` in `node/replication`.
 //!
 //! Invariant (horizon-before-sweep): no committed row refers to a needle that was deleted before the commit. A
 //! datacenter whose disks were restored does not search.
@@ -17,7 +18,7 @@ use crate::{Checked, Violation};
 
 /// How long a write may take. The limit is so short that some writes exceed it.
 const WRITE_MS_MAX: u64 = 300;
-/// How often a datacenter searches, in a thousand reports.
+/// Probability, per thousand, that a datacenter searches for unused needles at a `stable_tick`.
 const SEARCHED_PER_MILLE: u64 = 400;
 
 impl World {

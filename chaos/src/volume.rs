@@ -1,8 +1,8 @@
 //! A model of volumes and mirrors: appends with offsets and stamps, a committed offset, a closed timestamp, and how far
 //! a mirror's bytes are durable. Bytes are counted, never stored.
 //!
-//! Invariants: nothing beyond `committed` is served (committed-bytes-only); every needle stamped at or below `closed`
-//! lies within the `committed` length, and no append gets a stamp at or below `closed` (closed-before-watermark); a
+//! Invariants: nothing beyond `committed` is served (committed-bytes-only). Every needle stamped at or below `closed`
+//! lies within the `committed` length, and no append gets a stamp at or below `closed` (closed-before-watermark). A
 //! crash truncates the volume to `committed`.
 
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ impl Volume {
         self.unsynced.retain(|(end, _)| *end <= durable);
     }
 
-    /// seal-keeps-acknowledged: control has decided on the length.
+    /// Seals the volume at the length that the control group has decided on (seal-keeps-acknowledged).
     pub fn seal_at(&mut self, length: u64) {
         self.unsynced.clear();
         (self.appended, self.committed, self.sealed) = (length, length, true);
@@ -87,7 +87,7 @@ impl Volume {
             return None;
         }
         self.last_stamp = stamp;
-        self.needles.retain(|(end, _)| *end <= self.appended); // a crash has truncated the others
+        self.needles.retain(|(end, _)| *end <= self.appended); // forgets the needles that a crash has cut off
         self.appended += size.next_multiple_of(8);
         self.full = self.appended > VOLUME_BYTES_MAX;
         self.unsynced.push((self.appended, stamp));
@@ -173,7 +173,7 @@ impl Mirror {
         self.parked.first().cloned()
     }
 
-    /// The start of a parked range, or all of it, has arrived.
+    /// Removes the bytes that have arrived from the front of a parked range (a range whose transfer failed earlier).
     pub fn unpark(&mut self, arrived: &Range<u64>) {
         for range in &mut self.parked {
             if range.start == arrived.start {
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(volume.report(1).closed, Timestamp::from_raw(4));
         volume.synced(first);
         assert_eq!(volume.report(1).closed, Timestamp::from_raw(7));
-        assert_eq!(volume.append(8, Timestamp::from_raw(9)), None, "closed");
+        assert_eq!(volume.append(8, Timestamp::from_raw(9)), None, "an append at the closed timestamp must fail");
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! The probe runs at regular intervals. For each datacenter, it determines which writes would be lost with it, and
-//! compares them with the watermarks that the others report (C12). It also ends the run when everything is fully
-//! replicated.
+//! The probe is a check that runs at regular intervals. It determines which writes would be lost if a datacenter were
+//! destroyed now. These writes must be newer than the watermarks that the other datacenters report (C12): W_meta for
+//! metadata, and W_data for bytes. The probe also ends the run when everything is fully replicated.
 //!
 //! Invariant: a probe changes nothing except the reports.
 
@@ -78,7 +78,7 @@ impl World {
             for (volume, span) in &operation.spans {
                 let owner = self.datacenters[source].registry.volumes.get(volume);
                 if owner.is_none_or(|owner| !owner.mirrored_to.contains(&datacenter)) {
-                    continue; // no copy there according to the replica code
+                    continue; // the replica code requires no copy in this datacenter
                 }
                 let mirror: Option<&Mirror> = self.datacenters[datacenter].mirrors.get(volume);
                 if mirror.is_none_or(|mirror| !mirror.holds(span)) {

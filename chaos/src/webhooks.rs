@@ -1,5 +1,5 @@
-//! Delivery of one partition's events to a webhook: the shipped state machine of the delivery
-//! (`meridian_replicator::EventDelivery`) over the shipped log (`meridian_index::queries::events_behind`).
+//! Simulates the delivery of one partition's events to a webhook. It runs the production state machine
+//! (`meridian_replicator::EventDelivery`) over the production log (`meridian_index::queries::events_behind`).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. Clients write, the log is
 //! trimmed as far as it may be, the receiver fails at times, and leaders are replaced at any step.

@@ -82,7 +82,8 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// For a deletion or move without a coordinator: an attempt that holds no write freeze.
+    /// A placeholder attempt for a deletion or move whose coordinator is gone. It holds no write freeze, so the
+    /// proposal is refused.
     fn no_attempt(&self) -> WriteFreezeAttempt {
         WriteFreezeAttempt { datacenter: id_of(self.datacenter), attempt: RequestId([0; 16]) }
     }
@@ -111,7 +112,7 @@ impl World {
             }
         }
         if self.healed_at_ms.is_none() {
-            // After a datacenter was unavailable for a while, the run has less time for the remaining operations.
+            // Start operations faster when outages have put the run behind its target, `OPERATIONS_AIMED_AT`.
             let is_behind = self.tally.count("… operations") * SAFETY_MS < OPERATIONS_AIMED_AT * self.now_ms;
             let after_ms = if is_behind { self.rng.between(2, 25) } else { self.rng.between(10, 140) };
             self.schedule(after_ms, Event::NextOperation);
@@ -276,7 +277,7 @@ impl World {
         if self.operations[operation_index].state != State::Running {
             return;
         }
-        self.deletion_ended(operation_index); // its outcome is known
+        self.deletion_ended(operation_index); // ends the write freeze attempt, if the operation has one
         match outcome {
             Outcome::UploadCreated | Outcome::PartStored => self.advance(operation_index),
             Outcome::Deleted { existed: false, .. } if self.is_conditional(operation_index) => {
@@ -317,7 +318,7 @@ impl World {
         self.tally.add("C8 acknowledged during a cut", u64::from(self.network.is_any_cut()));
     }
 
-    /// For a planted bug: acknowledged to the client before anything is committed.
+    /// Implements a planted bug: acknowledges the operation to the client before anything is committed.
     pub fn acknowledge_early(&mut self, operation_index: usize, stamp: Stamp) {
         let operation = &self.operations[operation_index];
         let is_plain = matches!(operation.kind, Kind::Put(Condition::None) | Kind::Delete(Condition::None));

@@ -180,7 +180,7 @@ pub struct World {
     /// The largest lead over true time of any clock that its guard accepted.
     pub believed_offset_ms_max: i64,
     pub disk_copies: BTreeMap<usize, DiskCopy>,
-    /// By call.
+    /// The bucket deletions and home moves in progress, by call number.
     pub deletions: BTreeMap<u64, Deletion>,
     pub write_freeze_jobs: BTreeMap<u64, WriteFreezeJob>,
     pub homes: Homes,
@@ -254,7 +254,7 @@ impl World {
         Sown::new(self.options.bug)
     }
 
-    /// The true time.
+    /// The simulation's reference time, without the error of any node's clock.
     pub fn true_time(&self) -> Timestamp {
         Timestamp::from_unix_ms(START_UNIX_MS + self.now_ms)
     }

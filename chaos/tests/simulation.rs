@@ -5,7 +5,7 @@
 use meridian_chaos::{Failure, Options, PlantedBug, Report, Tally, run_seed};
 
 const SEEDS_DEFAULT: u64 = 500;
-/// One seed in this many runs twice.
+/// One in this many seeds is run twice, to check that runs are deterministic.
 const REPEATED_EVERY: u64 = 50;
 /// With fewer seeds than this, some faults may never be drawn.
 const SEEDS_FOR_EVERYTHING: u64 = 50;
@@ -44,7 +44,7 @@ fn short_run() {
         started.elapsed()
     );
     let zeros = tally.zeros();
-    assert!(single.is_some() || seeds < SEEDS_FOR_EVERYTHING || zeros.is_empty(), "unused in {count} seeds: {zeros:?}");
+    assert!(single.is_some() || seeds < SEEDS_FOR_EVERYTHING || zeros.is_empty(), "zero in {count} seeds: {zeros:?}");
 }
 
 #[test]

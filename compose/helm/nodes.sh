@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Changes the nodes of a cluster in Kubernetes: see README.md. It needs `kubectl`, with the namespace of the release as
-# its default, and `meridian`. DIRECTORY is what `meridian init` wrote, with the key of the CA.
+# Changes the nodes of a cluster in Kubernetes (see README.md). The script needs `meridian` and `kubectl`, whose default
+# namespace must be that of the release. DIRECTORY is the output of `meridian init`, including the CA's key.
 #
 #   nodes.sh secrets DIRECTORY [DATACENTER...]  create or update the Secrets of all nodes
 #   nodes.sh add DIRECTORY DATACENTER           add a node in a new pod
 #   nodes.sh replace DIRECTORY POD              replace the node of a pod whose disk is lost by one with an empty disk
 #   nodes.sh remove DIRECTORY DATACENTER        move the data of the last pod to the others, and remove it
 #
-# The first node of a pod has its name. Names of removed nodes are never used again: the next one of the pod dc-a-2 is
-# dc-a-2-r2, then dc-a-2-r3. A command that was interrupted can be repeated.
+# The first node of a pod has the name of the pod. Names of removed nodes are never reused, so the later nodes of the
+# pod dc-a-2 are dc-a-2-r2, dc-a-2-r3 and so on. An interrupted command can be repeated.
 set -euo pipefail
 
 # The host of a node, as in `meridian init`; {pod} and {datacenter} are replaced.
@@ -25,10 +25,11 @@ fail() {
 # Directories of the nodes that a pod has had, oldest first.
 nodes_of() {
     local pod=$1 datacenter=${1%-*}
-    (cd "$directory/$datacenter" && find . -maxdepth 1 -type d \( -name "$pod" -o -name "$pod-r*" \) -printf '%f\n' | sort -V)
+    (cd "$directory/$datacenter" &&
+        find . -maxdepth 1 -type d \( -name "$pod" -o -name "$pod-r*" \) -printf '%f\n' | sort -V)
 }
 
-# The node of a pod, or nothing. The node.toml of a removed one is renamed.
+# Prints the current node of a pod, or nothing. Removed nodes are skipped, because `retire` renames their node.toml.
 current_node() {
     local node found=""
     for node in $(nodes_of "$1"); do
@@ -57,13 +58,14 @@ host_of() { # host_of POD ADDRESS
     echo "$host"
 }
 
-# Stores the directory of the pod's node as a Secret. The key of a file has dots for slashes.
+# Stores the directory of the pod's node as a Secret. The key of a file is its path, with slashes replaced by dots.
 apply_secret() {
     local pod=$1 node home file files=()
     node=$(current_node "$pod")
     [ -n "$node" ] || fail "$directory has no node for the pod $pod"
     home="$directory/${pod%-*}/$node"
-    for file in node.toml secrets.toml kms.toml tls/ca.pem tls/node.pem tls/node.key client-tls/cert.pem client-tls/key.pem; do
+    for file in node.toml secrets.toml kms.toml tls/ca.pem tls/node.pem tls/node.key \
+        client-tls/cert.pem client-tls/key.pem; do
         [ ! -e "$home/$file" ] || files+=("--from-file=${file//\//.}=$home/$file")
     done
     kubectl create secret generic "$pod" "${files[@]}" --dry-run=client -o yaml |
@@ -76,24 +78,28 @@ replicas_of() {
 }
 
 is_removed() {
-    meridian node list --ready-file "$directory/ready.json" --json | tr -d ' \n' | grep -oE '\{"[^{}]*"name":"[^"]*"[^{}]*' |
+    meridian node list --ready-file "$directory/ready.json" --json | tr -d ' \n' |
+        grep -oE '\{"[^{}]*"name":"[^"]*"[^{}]*' |
         grep -F "\"name\":\"$1\"" | grep -qF '"state":"removed"'
 }
 
 [ $# -ge 2 ] || fail "usage: nodes.sh secrets|add|replace|remove DIRECTORY [DATACENTER|POD]"
 command=$1 directory=$(realpath "$2") subject=${3:-}
 [ -e "$directory/ready.json" ] || fail "$directory has no ready.json: name the directory that 'meridian init' wrote"
-[ "$command" = secrets ] || [ -n "$subject" ] || fail "$command needs a third argument: a datacenter, or for replace a pod"
+[ "$command" = secrets ] || [ -n "$subject" ] ||
+    fail "$command needs a third argument: a datacenter, or for replace a pod"
 
 case "$command" in
     secrets)
         shift 2
         if [ $# = 0 ]; then
-            mapfile -t datacenters < <(cd "$directory" && find . -mindepth 3 -maxdepth 3 -name node.toml -printf '%P\n' | cut -d/ -f1 | sort -u)
+            mapfile -t datacenters < <(cd "$directory" &&
+                find . -mindepth 3 -maxdepth 3 -name node.toml -printf '%P\n' | cut -d/ -f1 | sort -u)
             set -- "${datacenters[@]}"
         fi
         for datacenter in "$@"; do
-            for pod in $(cd "$directory/$datacenter" && find . -mindepth 2 -maxdepth 2 -name node.toml -printf '%h\n' | sed 's|^\./||; s/-r[0-9]*$//' | sort -uV); do
+            for pod in $(cd "$directory/$datacenter" && find . -mindepth 2 -maxdepth 2 -name node.toml -printf '%h\n' |
+                sed 's|^\./||; s/-r[0-9]*$//' | sort -uV); do
                 apply_secret "$pod"
             done
         done
@@ -111,19 +117,23 @@ case "$command" in
         ;;
     replace)
         pod=$subject
-        if [ "$(kubectl get pod "$pod" --ignore-not-found -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}')" = True ]; then
-            fail "the pod $pod is ready: its node is not lost. To move it to another disk, add a node and remove this one"
+        if [ "$(kubectl get pod "$pod" --ignore-not-found \
+            -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}')" = True ]; then
+            advice="To move it to another disk, add a node and remove this one"
+            fail "the pod $pod is ready: its node is not lost. $advice"
         fi
         old=$(current_node "$pod")
         [ -n "$old" ] || fail "$directory has no node for the pod $pod"
-        applied=$(kubectl get secret "$pod" --ignore-not-found -o 'jsonpath={.data.node\.toml}' | base64 -d | sed -n 's/^name = "\(.*\)"$/\1/p' | grep -F "$pod" | head -1)
+        applied=$(kubectl get secret "$pod" --ignore-not-found -o 'jsonpath={.data.node\.toml}' | base64 -d |
+            sed -n 's/^name = "\(.*\)"$/\1/p' | grep -F "$pod" | head -1)
         if [ "$old" = "${applied:-$old}" ]; then
             is_removed "$old" || meridian node remove "$old" --lost --ready-file "$directory/ready.json"
             hosts=(--address "$(host_of "$pod" "$address")" --public-address "$(host_of "$pod" "$public_address")")
-            meridian node replace "$old" "$(next_node "$pod")" --dir "$directory" --datacenter "${pod%-*}" "${hosts[@]}" >/dev/null
+            meridian node replace "$old" "$(next_node "$pod")" --dir "$directory" --datacenter "${pod%-*}" \
+                "${hosts[@]}" >/dev/null
             retire "$pod" "$old"
         fi
-        # The disk goes with the pod; the StatefulSet creates both again.
+        # The volume claim is deleted together with the pod. The StatefulSet creates both again.
         apply_secret "$pod"
         kubectl delete persistentvolumeclaim "data-$pod" --ignore-not-found --wait=false
         kubectl delete pod "$pod" --ignore-not-found --wait=false

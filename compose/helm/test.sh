@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # `make helm-test`: checks the Helm chart, and the script that changes nodes: test.sh BINARY
 #
-# 1. helm lint and helm template, with the default values and with those of helm/test-values.yaml.
-# 2. A real Kubernetes API server accepts every object, at the installation and when the number of nodes changes. No pods
-#    run: there is no kubelet.
-# 3. nodes.sh adds, replaces and removes nodes of a real datacenter. The test takes the part of the kubelet: it runs a
-#    process for each pod, with the files of its Secret.
+# 1. helm lint and helm template succeed with the default values and with those of helm/test-values.yaml.
+# 2. A real Kubernetes API server accepts every object, at the installation and when the number of nodes changes. No
+#    pods run, because there is no kubelet.
+# 3. nodes.sh adds, replaces and removes nodes of a real datacenter. The test acts as the kubelet: it runs a process
+#    for each pod, with the files of the pod's Secret.
 #
 # The tools (helm, kubectl, kube-apiserver, etcd) are taken from the PATH, or installed once from conda-forge with
 # micromamba. Where neither is possible, the test is reported as skipped.
@@ -43,7 +43,8 @@ wait_until() { # wait_until WHAT COMMAND...
 tools="$MERIDIAN_CACHE/kubernetes"
 export PATH="$PATH:$tools/bin"
 if ! command -v helm kubectl kube-apiserver etcd >/dev/null || ! command -v kube-apiserver >/dev/null; then
-    command -v micromamba >/dev/null || skip "helm, kubectl, kube-apiserver or etcd is missing, and so is micromamba to install them"
+    command -v micromamba >/dev/null ||
+        skip "helm, kubectl, kube-apiserver or etcd is missing, and so is micromamba to install them"
     echo "Installing helm and a Kubernetes API server once, into $tools"
     micromamba create -y -q -p "$tools" -c conda-forge kubernetes-helm kubernetes-server kubernetes-client etcd \
         >"$work/install.log" 2>&1 || skip "the tools can't be installed: $(tail -n 1 "$work/install.log")"
@@ -51,16 +52,18 @@ fi
 
 echo "== lint and template"
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' ../../Cargo.toml)
-grep -qx "appVersion: $version" meridian/Chart.yaml || fail "appVersion in Chart.yaml should be $version, as in Cargo.toml"
+grep -qx "appVersion: $version" meridian/Chart.yaml ||
+    fail "appVersion in Chart.yaml should be $version, as in Cargo.toml"
 for values in meridian/values.yaml test-values.yaml; do
     helm lint --strict --quiet meridian -f "$values" || fail "helm lint with $values"
     helm template test meridian --namespace meridian -f "$values" >"$work/manifests.yaml"
 done
-helm template test meridian --set 'datacenters[0].name=DC_A' >/dev/null 2>&1 && fail "a wrong name of a datacenter should be refused"
+helm template test meridian --set 'datacenters[0].name=DC_A' >/dev/null 2>&1 &&
+    fail "a wrong name of a datacenter should be refused"
 grep -q 'path: dc-b-1/tls/node.key' "$work/manifests.yaml" || fail "the Secrets of the nodes are not mounted"
 
 echo "== a Kubernetes API server"
-# A range of ports that no other test on this machine uses, locked as in tests/src/ports.rs until this script ends.
+# Finds a range of ports that no other test uses. The range is locked as in tests/src/ports.rs until this script ends.
 locks="${TMPDIR:-/tmp}/meridian-test-ports"
 mkdir -p "$locks"
 is_free() { # FIRST_PORT
@@ -73,9 +76,10 @@ for ((port_base = 10000; ; port_base += 300)); do
     exec 8>"$locks/$port_base"
     flock -n 8 && is_free "$port_base" && break
 done
-# The nodes take the first hundred.
+# The nodes use the first hundred ports of the range.
 api_port=$((port_base + 100)) etcd_port=$((port_base + 101)) peer_port=$((port_base + 102))
-etcd --data-dir "$work/etcd" --listen-client-urls "http://127.0.0.1:$etcd_port" --advertise-client-urls "http://127.0.0.1:$etcd_port" \
+etcd --data-dir "$work/etcd" --listen-client-urls "http://127.0.0.1:$etcd_port" \
+    --advertise-client-urls "http://127.0.0.1:$etcd_port" \
     --listen-peer-urls "http://127.0.0.1:$peer_port" --initial-advertise-peer-urls "http://127.0.0.1:$peer_port" \
     --initial-cluster "default=http://127.0.0.1:$peer_port" >"$work/etcd.log" 2>&1 &
 pids+=($!)
@@ -97,20 +101,23 @@ wait_until "the API server responds" kubectl get --raw /readyz
 kubectl create namespace meridian >/dev/null
 for values in meridian/values.yaml test-values.yaml; do
     helm template test meridian --namespace meridian -f "$values" |
-        kubectl apply --server-side --dry-run=server --validate=strict -f - >"$work/accepted" || fail "the API server refuses an object with $values"
+        kubectl apply --server-side --dry-run=server --validate=strict -f - >"$work/accepted" ||
+        fail "the API server refuses an object with $values"
 done
 sed 's/ (server dry run)//; s/^/   /' "$work/accepted"
 helm install test meridian --namespace meridian -f test-values.yaml >"$work/notes" || fail "helm install"
 template() { kubectl get statefulset dc-a -o 'jsonpath={.spec.template}'; }
 before=$(template)
-helm upgrade test meridian --namespace meridian -f test-values.yaml --set 'datacenters[0].nodes=4' >/dev/null || fail "helm upgrade"
+helm upgrade test meridian --namespace meridian -f test-values.yaml --set 'datacenters[0].nodes=4' >/dev/null ||
+    fail "helm upgrade"
 [ "$(template)" = "$before" ] || fail "another node should not restart the present ones"
 helm upgrade test meridian --namespace meridian -f test-values.yaml >/dev/null
 
 echo "== nodes are added, replaced and removed"
 mkdir "$work/bin" "$work/pods"
 ln -s "$binary" "$work/bin/meridian"
-export PATH="$work/bin:$PATH" MERIDIAN_NODE_ADDRESS=127.0.0.1 MERIDIAN_PUBLIC_ADDRESS=127.0.0.1 MERIDIAN_READY_FILE="$work/cluster/ready.json"
+export PATH="$work/bin:$PATH" MERIDIAN_NODE_ADDRESS=127.0.0.1 MERIDIAN_PUBLIC_ADDRESS=127.0.0.1
+export MERIDIAN_READY_FILE="$work/cluster/ready.json"
 meridian init --dir "$work/cluster" --datacenters 1 --nodes 3 --partitions 2 --port-base "$port_base" >/dev/null
 ./nodes.sh secrets "$work/cluster"
 
@@ -121,7 +128,8 @@ run_pod() {
     local pod=$1 home="$work/pods/$1" path file
     rm -rf "$home/cluster" "$home/nodes"
     mkdir -p "$home/cluster"
-    kubectl get statefulset dc-a -o 'jsonpath={range .spec.template.spec.volumes[?(@.name=="nodes")].projected.sources[*].secret.items[*]}{.key} {.path}{"\n"}{end}' |
+    local items='.spec.template.spec.volumes[?(@.name=="nodes")].projected.sources[*].secret.items[*]'
+    kubectl get statefulset dc-a -o "jsonpath={range $items}"'{.key} {.path}{"\n"}{end}' |
         grep -F " $pod/" | while read -r file path; do
         kubectl get secret "$pod" -o "jsonpath={.data.${file//./\\.}}" >"$home/encoded"
         [ -s "$home/encoded" ] || continue
@@ -140,23 +148,25 @@ stop_pod() { # SIGNAL POD
     wait "${running[$2]}" 2>/dev/null || true
 }
 state_of() {
-    meridian node list --json | python3 -c 'import json, sys; print(*(node["state"] + " " + node["gossip"] for node in json.load(sys.stdin) if node["name"] == sys.argv[1]))' "$1"
+    meridian node list --json | python3 -c 'import json, sys
+print(*(node["state"] + " " + node["gossip"] for node in json.load(sys.stdin) if node["name"] == sys.argv[1]))' "$1"
 }
 is_state() { [ "$(state_of "$1")" = "$2" ]; }
 
 for pod in dc-a-1 dc-a-2 dc-a-3; do run_pod "$pod"; done
 wait_until "three nodes are members" is_state dc-a-3 "member live"
 wait_until "the datacenter is ready" meridian ready --endpoint "http://127.0.0.1:$((port_base + 1))"
-# A new cluster does not know for some seconds that all of its nodes understand changes of the nodes.
+# A new cluster refuses to add nodes for some seconds, until it knows that all of its nodes support that.
 wait_until "a node can be added" ./nodes.sh add "$work/cluster" dc-a
-[ "$(kubectl get statefulset dc-a -o 'jsonpath={.spec.replicas}')" = 4 ] || fail "the StatefulSet should have a fourth pod"
+[ "$(kubectl get statefulset dc-a -o 'jsonpath={.spec.replicas}')" = 4 ] ||
+    fail "the StatefulSet should have a fourth pod"
 run_pod dc-a-4
 wait_until "the fourth node is a member" is_state dc-a-4 "member live"
 echo "added dc-a-4"
 
 stop_pod KILL dc-a-2
 rm -rf "$work/pods/dc-a-2"
-# The cluster refuses that until it has noticed that the node is gone.
+# The cluster refuses the replacement until it has noticed that the node is down.
 wait_until "the lost node can be replaced" ./nodes.sh replace "$work/cluster" dc-a-2
 run_pod dc-a-2
 wait_until "the node with the empty disk is a member" is_state dc-a-2-r2 "member live"
@@ -164,7 +174,8 @@ echo "replaced dc-a-2 by dc-a-2-r2"
 
 ./nodes.sh remove "$work/cluster" dc-a
 stop_pod TERM dc-a-4
-[ "$(kubectl get statefulset dc-a -o 'jsonpath={.spec.replicas}')" = 3 ] || fail "the StatefulSet should have three pods again"
+[ "$(kubectl get statefulset dc-a -o 'jsonpath={.spec.replicas}')" = 3 ] ||
+    fail "the StatefulSet should have three pods again"
 kubectl get secret dc-a-4 >/dev/null 2>&1 && fail "the Secret of the removed node should be gone"
 wait_until "the datacenter is ready without it" meridian ready --endpoint "http://127.0.0.1:$((port_base + 1))"
 echo "helm: passed in $SECONDS s"

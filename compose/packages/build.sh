@@ -5,7 +5,7 @@
 #   meridian-VERSION-linux-ARCH.tar.gz    the program alone, for other distributions
 #   meridian-VERSION-linux-ARCH.debug     debug symbols; gdb finds them beside the program
 #   meridian-VERSION-linux-ARCH.cdx.json  the software bill of materials (CycloneDX)
-#   SHA256SUMS                            of all of them
+#   SHA256SUMS                            the checksums of these files
 #
 # Between releases VERSION contains the date and the commit. The same binary gives the same files.
 set -euo pipefail
@@ -33,7 +33,7 @@ if [ -n "$commit" ] && ! git tag --points-at HEAD | grep -qx "v$release"; then
 fi
 name="meridian-$version-linux-$arch"
 
-# The program without symbols, and the symbols with a checksum by which debuggers recognise them.
+# Separates the debug symbols from the program. The program keeps their file name and checksum for debuggers.
 objcopy --only-keep-debug --compress-debug-sections=zlib "$binary" "$out/$name.debug"
 objcopy --strip-all --add-gnu-debuglink="$out/$name.debug" "$binary" "$work/meridian"
 chmod 0755 "$work/meridian"
@@ -61,7 +61,7 @@ License: Apache-2.0
  The full text is in /usr/share/common-licenses/Apache-2.0.
  The licences of the included libraries are in sbom.cdx.json.gz.
 END
-if completion=$("$work/meridian" completion bash 2>/dev/null); then # not for a foreign processor
+if completion=$("$work/meridian" completion bash 2>/dev/null); then # This fails for another architecture.
     install -d "$root/usr/share/bash-completion/completions"
     echo "$completion" >"$root/usr/share/bash-completion/completions/meridian"
 fi
@@ -86,7 +86,8 @@ Description: object store that spans datacenters
 END
 echo /etc/default/meridian >"$root/DEBIAN/conffiles"
 install -m 0755 $packages/debian/* "$root/DEBIAN/"
-(cd "$root" && find . -path ./DEBIAN -prune -o -type f -printf '%P\0' | sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
+(cd "$root" && find . -path ./DEBIAN -prune -o -type f -printf '%P\0' | sort -z | xargs -0 md5sum) \
+    >"$root/DEBIAN/md5sums"
 find "$root" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
 dpkg-deb --root-owner-group -Zzstd --build "$root" "$out/meridian_${version}_$arch.deb" >/dev/null
 

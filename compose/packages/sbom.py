@@ -1,7 +1,7 @@
 """Prints the software bill of materials of the program in the format CycloneDX 1.5: sbom.py VERSION [COMMIT]
 
 It contains the crates of Cargo.lock that `meridian` needs, without those that only tests use. Licences come from the
-sources of the crates in Cargo's cache, where they are after a build. The C and C++ libraries (RocksDB, zstd, lz4,
+sources of the crates in Cargo's cache, so run a build first. The C and C++ libraries (RocksDB, zstd, lz4,
 jemalloc, AWS-LC) are part of the crates whose names end with `-sys`.
 """
 
@@ -39,7 +39,7 @@ def needed_packages():
     own = own_dependencies()
 
     def resolve(text):
-        """A dependency is `name`, or `name version` if there are several."""
+        """A dependency is `name`, or `name version` if Cargo.lock has several versions of the crate."""
         name, _, version = text.partition(" ")
         return next(package for package in by_name[name] if version in ("", package["version"]))
 
@@ -92,7 +92,11 @@ def main():
         "serialNumber": f"urn:uuid:{uuid.uuid5(uuid.NAMESPACE_URL, f'meridian {version} {commit}')}",
         "version": 1,
         "metadata": {"component": described},
-        "components": [component(package) for package, _ in sorted(needed.values(), key=lambda it: reference(it[0])) if package is not program],
+        "components": [
+            component(package)
+            for package, _ in sorted(needed.values(), key=lambda it: reference(it[0]))
+            if package is not program
+        ],
         "dependencies": [
             {"ref": name, "dependsOn": sorted(map(reference, found))} for name, (_, found) in sorted(needed.items())
         ],

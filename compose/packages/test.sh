@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# `make dist-test`: makes the packages, installs the Debian package in a clean container, and follows its README.md:
-# two commands, then an object is stored over TLS. The service is restarted under load. After `purge` only the data is
-# left, and a new installation continues with it. systemd does not run in the container, so the test runs the command of
-# the unit as its user.
+# `make dist-test`: builds the packages and installs the Debian package in a clean container. The test sets up a node as
+# compose/packages/README.md describes, stores an object over TLS, and restarts the service under load. It then checks
+# that `purge` leaves only the data, and that a new installation can use that data. systemd does not run in the
+# container, so the test runs the unit's command as the unit's user.
 #
 # It uses a running container engine or starts one (compose/engine.sh). If neither is possible, only the files are
 # checked, and the rest is reported as skipped with the reason.
@@ -36,16 +36,18 @@ tar -C "$work" -xzf "$dist"/*.tar.gz
 program=$(echo "$work"/meridian-*/meridian)
 "$program" --version
 symbols=$(basename "$dist"/*.debug)
-readelf --string-dump=.gnu_debuglink "$program" | grep -qF "$symbols" || fail "the program does not name its debug symbols"
+readelf --string-dump=.gnu_debuglink "$program" | grep -qF "$symbols" ||
+    fail "the program does not name its debug symbols"
 python3 -c 'import json, sys; assert len(json.load(sys.stdin)["components"]) > 100' <"$dist"/*.json
 # systemd checks the unit as it is installed.
 if command -v systemd-analyze >/dev/null; then
     dpkg-deb -x "$dist"/*.deb "$work/unit"
     sed -i "s|^ExecStart=|&$work/unit|" "$work/unit/lib/systemd/system/meridian.service"
-    unit_errors=$(systemd-analyze verify --man=no "$work/unit/lib/systemd/system/meridian.service" 2>&1 | grep -F meridian.service || true)
+    unit_errors=$(systemd-analyze verify --man=no "$work/unit/lib/systemd/system/meridian.service" 2>&1 |
+        grep -F meridian.service || true)
     [ -z "$unit_errors" ] || fail "$unit_errors"
 fi
-# A folder with several nodes needs a decision.
+# start-node must find the configuration of a single node, and must refuse to choose between several.
 mkdir -p "$work/etc/dc-a/dc-a-1" "$work/etc/dc-b/dc-b-1"
 start_node() { MERIDIAN_ETC="$work/etc" MERIDIAN_BIN=echo compose/packages/start-node 2>&1 || true; }
 start_node | grep -q "has no node.toml" || fail "start-node should miss a configuration"
@@ -65,26 +67,33 @@ echo "== installation in $base ($((SECONDS - started)) s)"
 docker run -d --init --name "$container" -p 127.0.0.1::9000 "$base" sleep infinity >/dev/null
 container_runs=1
 inside() { docker exec "$container" "$@"; }
-# What a purge may leave: everything below /var/lib/meridian, and the records of dpkg and of the user.
+# Lists the container's files, except those that a purge may leave: the contents of /var/lib/meridian, logs, caches, the
+# records of dpkg and apt, and the backups of the user database.
 files() {
-    inside find / -xdev \( -path /proc -o -path /sys -o -path /tmp -o -path /var/lib/dpkg -o -path /var/log -o -path /var/cache \
+    inside find / -xdev \( -path /proc -o -path /sys -o -path /tmp -o -path /var/lib/dpkg \
+        -o -path /var/log -o -path /var/cache \
         -o -path /var/lib/apt -o -path /var/lib/meridian/\* -o -path /etc/\*- \) -prune -o -print | sort
 }
 files >"$work/before"
 docker cp "$dist"/*.deb "$container:/tmp/meridian.deb" >/dev/null
-install_package() { inside env DEBIAN_FRONTEND=noninteractive dpkg -i /tmp/meridian.deb >"$work/dpkg" 2>&1 || fail "dpkg: $(cat "$work/dpkg")"; }
+install_package() {
+    inside env DEBIAN_FRONTEND=noninteractive dpkg -i /tmp/meridian.deb >"$work/dpkg" 2>&1 ||
+        fail "dpkg: $(cat "$work/dpkg")"
+}
 began=$SECONDS
 install_package
-[ "$(inside stat -c '%U %a' /etc/meridian /var/lib/meridian | sort -u)" = "meridian 700" ] || fail "directories are not the service's alone"
+[ "$(inside stat -c '%U %a' /etc/meridian /var/lib/meridian | sort -u)" = "meridian 700" ] ||
+    fail "directories are not the service's alone"
 inside test -e /etc/systemd/system/multi-user.target.wants/meridian.service || fail "the service is not enabled"
 
-# The command of the unit, with its environment and its user.
+# Runs the command of the systemd unit with the unit's environment and user, and waits until the node is ready.
 start_service() {
     inside sh -c '
         unit=/lib/systemd/system/meridian.service
         export $(sed -n "s/^Environment=//p" $unit)
         command=$(sed -n "s/^ExecStart=//p" $unit)
-        exec setpriv --reuid meridian --regid meridian --clear-groups --no-new-privs sh -c "umask 077; exec $command" >>/tmp/log 2>&1' &
+        exec setpriv --reuid meridian --regid meridian --clear-groups --no-new-privs \
+            sh -c "umask 077; exec $command" >>/tmp/log 2>&1' &
     local waited
     for ((waited = 0; waited < ready_wait_s; waited++)); do
         inside meridian ready >/dev/null 2>&1 && return 0
@@ -103,9 +112,10 @@ stop_service() {
 }
 
 echo "== two commands, and an object over TLS ($((SECONDS - started)) s)"
-# As in compose/packages/README.md. `localhost` is the name of the port that the container publishes.
+# These commands follow compose/packages/README.md. Clients reach the container's published port as `localhost`.
 inside meridian init --dir /etc/meridian --datacenters 1 --tls --address localhost >/dev/null
-[ -z "$(inside find /etc/meridian ! -user meridian)" ] || fail "init should leave its files to the owner of /etc/meridian"
+[ -z "$(inside find /etc/meridian ! -user meridian)" ] ||
+    fail "init should leave its files to the owner of /etc/meridian"
 start_service
 inside meridian status >/dev/null || fail "status should find the cluster of the package"
 inside meridian user create ann --access-key ANNEXAMPLEKEY --secret-key ann-example-secret >/dev/null
@@ -122,7 +132,7 @@ s3 "https://localhost:$port/photos/licence" | cmp - LICENSE
 echo "installed, stored and read after $((SECONDS - began)) s"
 
 echo "== a restart under load ($((SECONDS - started)) s)"
-# There is no other node, so a client repeats a failed request when the service is back: once.
+# There is no other node, so a client waits until the service is back and then repeats a failed request once.
 with_one_retry() {
     s3_once "$@" 2>/dev/null && return
     until [ -e "$work/restarted" ] || [ ! -d "$work" ]; do sleep 0.1; done

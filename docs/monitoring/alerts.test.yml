@@ -8,9 +8,11 @@ tests:
       - {series: 'up{job="meridian",datacenter="dc-a",instance="a1"}', values: 1x360}
       - {series: 'up{job="meridian",datacenter="dc-b",instance="b1"}', values: 1x360}
       - {series: 'meridian_replication_link_up{datacenter="dc-b",instance="b1",source="dc-a"}', values: 1x360}
-      - {series: 'meridian_replication_durable_lag_seconds{datacenter="dc-b",instance="b1",source="dc-a"}', values: 1.5x360}
+      - series: 'meridian_replication_durable_lag_seconds{datacenter="dc-b",instance="b1",source="dc-a"}'
+        values: 1.5x360
       - {series: 'meridian_replication_parked_ranges{datacenter="dc-b",instance="b1",source="dc-a"}', values: 0x360}
-      - {series: 'meridian_replication_backpressure_seconds{datacenter="dc-a",instance="a1",destination="dc-b"}', values: 0x360}
+      - series: 'meridian_replication_backpressure_seconds{datacenter="dc-a",instance="a1",destination="dc-b"}'
+        values: 0x360
       - {series: 'meridian_clock_offset_seconds{datacenter="dc-b",instance="b1",source="dc-a"}', values: -0.01x360}
       - {series: 'meridian_certificate_expiry_seconds{datacenter="dc-a",instance="a1"}', values: 315360000x360}
       # Half of the disk is free, and 1 GB is added each day.
@@ -20,11 +22,17 @@ tests:
       - {series: 'meridian_damaged_ranges{datacenter="dc-a",instance="a1"}', values: 0x360}
       - {series: 'meridian_verification_repaired_total{datacenter="dc-a",instance="a1"}', values: 0x360}
       - {series: 'meridian_verification_oldest_seconds{datacenter="dc-a",instance="a1"}', values: 0+60x360}
-      - {series: 'meridian_requests_total{datacenter="dc-a",instance="a1",gateway="s3",operation="PutObject",status="200"}', values: 0+6000x360}
-      - {series: 'meridian_requests_total{datacenter="dc-a",instance="a1",gateway="s3",operation="PutObject",status="503"}', values: 0+6x360}
+      - series:
+          'meridian_requests_total{datacenter="dc-a",instance="a1",gateway="s3",operation="PutObject",status="200"}'
+        values: 0+6000x360
+      - series:
+          'meridian_requests_total{datacenter="dc-a",instance="a1",gateway="s3",operation="PutObject",status="503"}'
+        values: 0+6x360
       - {series: 'meridian_proxied_reads_total{datacenter="dc-a",instance="a1",outcome="failed"}', values: 0x360}
-      - {series: 'meridian_bucket_bytes{datacenter="dc-a",instance="a1",bucket="photos",owner="ann",kind="current"}', values: 500x360}
-      - {series: 'meridian_bucket_quota_bytes{datacenter="dc-a",instance="a1",bucket="photos",owner="ann"}', values: 1000x360}
+      - series: 'meridian_bucket_bytes{datacenter="dc-a",instance="a1",bucket="photos",owner="ann",kind="current"}'
+        values: 500x360
+      - series: 'meridian_bucket_quota_bytes{datacenter="dc-a",instance="a1",bucket="photos",owner="ann"}'
+        values: 1000x360
     promql_expr_test:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 10m, exp_samples: [{labels: '{}', value: 0}]}
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 6h, exp_samples: [{labels: '{}', value: 0}]}
@@ -38,7 +46,8 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 10m
         exp_samples:
-          - labels: 'ALERTS{alertname="MeridianNodeDown",alertstate="firing",datacenter="dc-a",instance="a1",job="meridian",severity="warning"}'
+          - labels: 'ALERTS{alertname="MeridianNodeDown",alertstate="firing",
+              datacenter="dc-a",instance="a1",job="meridian",severity="warning"}'
             value: 1
 
   - name: all nodes of a datacenter stop
@@ -63,20 +72,28 @@ tests:
       - {series: 'up{job="meridian",datacenter="dc-b",instance="b1"}', values: 1x15}
       - {series: 'meridian_replication_link_up{datacenter="dc-b",instance="b1",source="dc-a"}', values: 1x5 0x10}
       - {series: 'meridian_replication_link_up{datacenter="dc-c",instance="c1",source="dc-a"}', values: 1x15}
-      - {series: 'meridian_replication_durable_lag_seconds{datacenter="dc-b",instance="b1",source="dc-a"}', values: 1x5 60+60x10}
-      - {series: 'meridian_replication_durable_lag_seconds{datacenter="dc-c",instance="c1",source="dc-a"}', values: 1x15}
+      - series: 'meridian_replication_durable_lag_seconds{datacenter="dc-b",instance="b1",source="dc-a"}'
+        values: 1x5 60+60x10
+      - series: 'meridian_replication_durable_lag_seconds{datacenter="dc-c",instance="c1",source="dc-a"}'
+        values: 1x15
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 10m
         exp_samples:
-          - {labels: 'ALERTS{alertname="MeridianLinkDown",alertstate="firing",datacenter="dc-b",source="dc-a",severity="critical"}', value: 1}
-          - {labels: 'ALERTS{alertname="MeridianReplicationBehind",alertstate="firing",datacenter="dc-b",source="dc-a",severity="warning"}', value: 1}
+          - labels: 'ALERTS{alertname="MeridianLinkDown",alertstate="firing",
+              datacenter="dc-b",source="dc-a",severity="critical"}'
+            value: 1
+          - labels: 'ALERTS{alertname="MeridianReplicationBehind",alertstate="firing",
+              datacenter="dc-b",source="dc-a",severity="warning"}'
+            value: 1
 
   - name: dc-a is cut off from all others
     interval: 1m
     input_series:
-      - {series: 'meridian_replication_durable_lag_seconds{datacenter="dc-b",instance="b1",source="dc-a"}', values: 1x5 60+60x10}
-      - {series: 'meridian_replication_durable_lag_seconds{datacenter="dc-c",instance="c1",source="dc-a"}', values: 1x5 120+60x10}
+      - series: 'meridian_replication_durable_lag_seconds{datacenter="dc-b",instance="b1",source="dc-a"}'
+        values: 1x5 60+60x10
+      - series: 'meridian_replication_durable_lag_seconds{datacenter="dc-c",instance="c1",source="dc-a"}'
+        values: 1x5 120+60x10
     alert_rule_test:
       - alertname: MeridianWritesAtRisk
         eval_time: 10m
@@ -89,7 +106,7 @@ tests:
   - name: a disk fills up, is nearly full, and then full
     interval: 2m
     input_series:
-      # 100 GB an hour of 1 TB.
+      # The disk has 1 TB, and its free space shrinks by 100 GB an hour.
       - {series: 'meridian_disk_size_bytes{datacenter="dc-a",instance="a1"}', values: 1000000000000x300}
       - {series: 'meridian_disk_free_bytes{datacenter="dc-a",instance="a1"}', values: 1000000000000-3333333333x300}
       - {series: 'meridian_disk_full{datacenter="dc-a",instance="a1"}', values: 0x290 1x10}
@@ -124,19 +141,28 @@ tests:
     input_series:
       - {series: 'up{job="meridian",datacenter="dc-a",instance="a1"}', values: 1x100}
       - {series: 'meridian_replication_parked_ranges{datacenter="dc-b",instance="b1",source="dc-a"}', values: 2x100}
-      - {series: 'meridian_replication_backpressure_seconds{datacenter="dc-a",instance="a1",destination="dc-b"}', values: 0.2x100}
+      - series: 'meridian_replication_backpressure_seconds{datacenter="dc-a",instance="a1",destination="dc-b"}'
+        values: 0.2x100
       - {series: 'meridian_clock_offset_seconds{datacenter="dc-b",instance="b1",source="dc-a"}', values: -0.4x100}
       - {series: 'meridian_certificate_expiry_seconds{datacenter="dc-a",instance="a1"}', values: 500000x100}
       - {series: 'meridian_damaged_ranges{datacenter="dc-a",instance="a1"}', values: 1x100}
       - {series: 'meridian_verification_repaired_total{datacenter="dc-a",instance="a1"}', values: 0x10 1x90}
       - {series: 'meridian_verification_oldest_seconds{datacenter="dc-a",instance="a1"}', values: 3000000x100}
-      - {series: 'meridian_requests_total{datacenter="dc-a",instance="a1",gateway="s3",operation="PutObject",status="200"}', values: 0+90x100}
-      - {series: 'meridian_requests_total{datacenter="dc-a",instance="a1",gateway="s3",operation="PutObject",status="503"}', values: 0+10x100}
+      - series:
+          'meridian_requests_total{datacenter="dc-a",instance="a1",gateway="s3",operation="PutObject",status="200"}'
+        values: 0+90x100
+      - series:
+          'meridian_requests_total{datacenter="dc-a",instance="a1",gateway="s3",operation="PutObject",status="503"}'
+        values: 0+10x100
       - {series: 'meridian_proxied_reads_total{datacenter="dc-a",instance="a1",outcome="failed"}', values: 0+10x100}
-      - {series: 'meridian_bucket_bytes{datacenter="dc-a",instance="a1",bucket="photos",owner="ann",kind="current"}', values: 500x100}
-      - {series: 'meridian_bucket_bytes{datacenter="dc-a",instance="a2",bucket="photos",owner="ann",kind="noncurrent"}', values: 450x100}
-      - {series: 'meridian_bucket_quota_bytes{datacenter="dc-a",instance="a1",bucket="photos",owner="ann"}', values: 1000x100}
-      - {series: 'meridian_bucket_quota_bytes{datacenter="dc-a",instance="a2",bucket="photos",owner="ann"}', values: 1000x100}
+      - series: 'meridian_bucket_bytes{datacenter="dc-a",instance="a1",bucket="photos",owner="ann",kind="current"}'
+        values: 500x100
+      - series: 'meridian_bucket_bytes{datacenter="dc-a",instance="a2",bucket="photos",owner="ann",kind="noncurrent"}'
+        values: 450x100
+      - series: 'meridian_bucket_quota_bytes{datacenter="dc-a",instance="a1",bucket="photos",owner="ann"}'
+        values: 1000x100
+      - series: 'meridian_bucket_quota_bytes{datacenter="dc-a",instance="a2",bucket="photos",owner="ann"}'
+        values: 1000x100
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 3h

@@ -1,7 +1,7 @@
 # Alert rules for Prometheus. They need the job name `meridian` and a label `datacenter` on each target: see
 # prometheus.yml in this directory. Tests: alerts.test.yml, by `promtool test rules`.
 #
-# `severity: critical` needs a person now, `warning` within a working day.
+# A `critical` alert needs attention immediately. A `warning` needs attention within a working day.
 # `runbook` names a section of the documentation.
 groups:
   - name: meridian-nodes
@@ -32,7 +32,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The clocks of {{ $labels.instance }} and {{ $labels.source }} differ by {{ $value | humanizeDuration }}"
+          summary: >-
+            The clocks of {{ $labels.instance }} and {{ $labels.source }} differ by {{ $value | humanizeDuration }}
           runbook: docs/troubleshooting.md#a-clock-is-wrong
       - alert: MeridianCertificateExpires
         expr: meridian_certificate_expiry_seconds - time() < 30 * 86400
@@ -46,7 +47,9 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Then other nodes refuse it"
+          summary: >-
+            The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Then other nodes
+            refuse it
           runbook: docs/operate.md#secrets-and-certificates
 
   - name: meridian-replication
@@ -65,27 +68,31 @@ groups:
         annotations:
           summary: "{{ $labels.datacenter }} is {{ $value | humanizeDuration }} behind {{ $labels.source }}"
           runbook: docs/troubleshooting.md#a-datacenter-is-behind
-      # The datacenter that is least behind decides what would be lost.
+      # A write survives if any other datacenter has it, so the smallest lag determines what would be lost.
       - alert: MeridianWritesAtRisk
         expr: min by (source) (max by (datacenter, source) (meridian_replication_durable_lag_seconds)) > 60
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "If {{ $labels.source }} were lost now, the writes of its last {{ $value | humanizeDuration }} would be lost"
+          summary: >-
+            If {{ $labels.source }} were lost now, the writes of its last {{ $value | humanizeDuration }} would be lost
           runbook: docs/troubleshooting.md#a-datacenter-is-behind
       - alert: MeridianRangesParked
         expr: sum by (datacenter, source) (meridian_replication_parked_ranges) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} copies of data of {{ $labels.source }} in {{ $labels.datacenter }} are stalled, because some bytes can be read nowhere"
+          summary: >-
+            {{ $value }} copies of data of {{ $labels.source }} in {{ $labels.datacenter }} are stalled, because some
+            bytes can be read nowhere
           runbook: docs/troubleshooting.md#data-is-damaged
       - alert: MeridianWritesDelayed
         expr: max by (datacenter, destination) (meridian_replication_backpressure_seconds) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Writes in {{ $labels.datacenter }} are slowed down, because {{ $labels.destination }} does not keep up"
+          summary: >-
+            Writes in {{ $labels.datacenter }} are slowed down, because {{ $labels.destination }} does not keep up
           runbook: docs/troubleshooting.md#a-datacenter-is-behind
 
   - name: meridian-disks
@@ -152,7 +159,7 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.instance }} receive 503 for objects whose bytes cannot be reached"
           runbook: docs/troubleshooting.md#errors-that-clients-receive
-      # Only with `rest.bucket_metrics`, because /metrics names no buckets otherwise.
+      # This alert needs the setting `rest.bucket_metrics`. Without it, /metrics has no series for individual buckets.
       - alert: MeridianQuotaNearlyReached
         expr: |
           sum by (datacenter, bucket) (meridian_bucket_bytes)

@@ -1,4 +1,5 @@
-//! The counters of the sealed transport. Reading and counting need no lock.
+//! The counters of the gossip transport, whose datagrams are sealed (encrypted and authenticated). Reading and counting
+//! need no lock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,7 +22,8 @@ pub enum DropReason {
     Future,
     /// Sent too long ago by our clock.
     Stale,
-    /// Accepted before, too old for the window, from an earlier boot of its sender, or our own.
+    /// The datagram was accepted before, is too old for the replay window, comes from an earlier boot of its sender, or
+    /// was sent by this node.
     Replayed,
     /// A part of a message whose earlier parts are missing.
     Incomplete,

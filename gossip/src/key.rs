@@ -13,8 +13,8 @@ const SALT: &[u8] = b"meridian gossip key v1";
 
 /// An AES-256-GCM key. Never printed, wiped when dropped.
 ///
-/// Nonces are random, 96 bits: the probability that one repeats under a key stays below 2^-32 up to 2^32 datagrams,
-/// which a datacenter of 100 nodes reaches after months. Each datacenter has its own key.
+/// Nonces are 96 random bits. For up to 2^32 datagrams under one key, the probability of a repeated nonce stays below
+/// 2^-32. A datacenter of 100 nodes takes months to send that many. Each datacenter has its own key.
 #[derive(Clone)]
 pub struct GossipKey(Zeroizing<[u8; Self::LENGTH]>);
 
@@ -49,8 +49,8 @@ impl GossipKey {
     }
 }
 
-/// The keys of a datacenter during a key rotation. Datagrams are sealed with the first, and opened with any. Clones
-/// share them.
+/// The keys of a datacenter during a key rotation. Datagrams are encrypted with the first key, and decrypted with any
+/// of the keys. Clones share the same key list.
 #[derive(Debug, Clone)]
 pub struct GossipKeys(Arc<RwLock<(u64, Arc<[GossipKey]>)>>);
 
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn the_derivation_does_not_change() {
-        // A change would split a datacenter during an upgrade.
+        // If the derivation changed, old and new nodes could not read each other's gossip during an upgrade.
         #[rustfmt::skip]
         let golden = [
         0x25, 0x93, 0xcc, 0xdd, 0x5e, 0x45, 0x57, 0xc1, 0x88, 0x5f, 0xa2, 0xed, 0xb8, 0x87, 0xb1, 0xf9,

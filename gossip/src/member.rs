@@ -104,7 +104,7 @@ mod tests {
             assert_eq!(values.set(&format!("k{i}"), "v"), Ok(true));
         }
         assert!(matches!(values.set("one more", "v"), Err(ValueError::TooManyKeys { .. })));
-        assert_eq!(values.set("k0", &"w".repeat(VALUE_LENGTH_MAX)), Ok(true), "a known key may change");
+        assert_eq!(values.set("k0", &"w".repeat(VALUE_LENGTH_MAX)), Ok(true), "an existing key must stay writable");
         assert_eq!(values.iter().count(), KEYS_MAX);
     }
 

@@ -3,8 +3,8 @@
 //! There are two tasks: chitchat's own, which gossips, and one of ours, which keeps the list of members up to date and
 //! passes on what this node publishes. Both end with `shutdown` or when the membership is dropped.
 //!
-//! chitchat identifies a node by a text, its `node_id`: ours is `DATACENTER.NODE.NAME`. The boot counter is its
-//! generation, so that a restarted node is distinguished from its earlier boot at once.
+//! chitchat identifies a node by a text, its `node_id`: ours is `DATACENTER.NODE.NAME`. The node's boot counter serves
+//! as chitchat's `generation_id`, so that a restarted node is distinguished from its earlier boot at once.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,7 +143,7 @@ impl ChitchatMembership {
 
         let sender = Sender { datacenter: config.datacenter, node: config.node, boot_counter: config.boot_counter };
         let counters = Arc::new(GossipCounters::default());
-        let first = config.keys.get().1[0].clone(); // the transport adds the others
+        let first = config.keys.get().1[0].clone(); // the transport loads the other keys before first use
         let transport = SealedTransport::new(
             socket,
             Sealer::new(&first, config.cluster, sender),

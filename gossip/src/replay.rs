@@ -1,8 +1,8 @@
-//! Refuses datagrams that were accepted before (datagram-taken-once): a window of sequences for each sender's boot, as
-//! in IPsec (RFC 6479 describes the idea).
+//! Refuses datagrams that were accepted before (datagram-taken-once). It keeps a sliding window of sequence numbers for
+//! each boot of each sender, as in IPsec (RFC 6479 describes the idea).
 //!
-//! Only datagrams whose seal has been opened reach this module, so that an outsider can't move a window or fill the
-//! memory.
+//! Only datagrams that were decrypted and authenticated reach this module, so that an outsider can't move a window or
+//! fill the memory.
 
 /// How far behind the greatest sequence a datagram may still arrive, in datagrams.
 pub(crate) const WINDOW_LENGTH: u64 = u128::BITS as u64;
@@ -88,7 +88,7 @@ mod tests {
     fn a_new_incarnation_resets_the_window_and_ends_the_old_one() {
         let mut window = ReplayWindow::new();
         assert!(window.take(7, 500) && window.take(8, 1));
-        assert!(!window.take(7, 501), "a datagram captured before the restart");
+        assert!(!window.take(7, 501), "a datagram from before the restart must be rejected");
         assert!(window.take(8, 2) && !window.take(8, 1));
     }
 

@@ -1,4 +1,5 @@
-//! The sealed datagram: its format, and the checks on reception (datagram-taken-once; docs/formats/gossip.md).
+//! The sealed (encrypted and authenticated) datagram: its format, and the checks on reception (datagram-taken-once;
+//! docs/formats/gossip.md).
 //!
 //! ```text
 //! nonce 12 | AES-256-GCM( header 48 | a part of the message ) | tag 16
@@ -137,7 +138,7 @@ impl Sealer {
     ///
     /// # Errors
     /// `TooLarge` above `MESSAGE_SIZE_MAX`, `Randomness`.
-    #[allow(clippy::disallowed_methods, reason = "gossip lies below node/env")]
+    #[allow(clippy::disallowed_methods, reason = "this crate can't use node/env, which is in a higher layer")]
     pub(crate) fn seal(&mut self, now: Timestamp, message: &[u8]) -> Result<Vec<Vec<u8>>, SealError> {
         if message.len() > MESSAGE_SIZE_MAX {
             return Err(SealError::TooLarge { size_bytes: message.len() });
@@ -244,7 +245,7 @@ impl Opener {
             return Err(DropReason::Stale);
         }
         if header.sender.id() == self.own {
-            return Err(DropReason::Replayed); // our own, sent back to us
+            return Err(DropReason::Replayed); // someone has sent our own datagram back to us
         }
         let sender = self.sender(header.sender.id());
         if !sender.window.take(header.sender.boot_counter, header.sequence) {

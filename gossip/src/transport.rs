@@ -24,7 +24,8 @@ use crate::seal::{DATAGRAM_SIZE_MAX, Opener, Sealer};
 /// The pause after a failed receive, so that a broken socket does not use a whole core.
 const RECEIVE_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Passes one bound socket to chitchat. It is bound earlier, so that its port is known when chitchat starts.
+/// Passes one bound socket to chitchat. The caller binds the socket beforehand, so that its port is known when chitchat
+/// starts.
 pub(crate) struct SealedTransport(Mutex<Option<SealedSocket>>);
 
 impl SealedTransport {

@@ -88,7 +88,7 @@ async fn stopped_member_is_detected_and_rejoins_with_a_new_incarnation() {
     third.shutdown().await;
     for membership in [&first, &second] {
         let members = until(membership, "the third is dead", |members| live_nodes(members) == [1, 2]).await;
-        assert_eq!(members.len(), 3, "the dead one is still known");
+        assert_eq!(members.len(), 3, "the dead member must still be listed");
     }
 
     let again = start(config(3, 2, &[first.address()])).await;
@@ -142,7 +142,7 @@ async fn replayed_datagrams_are_ignored() {
     let (_, next_life) = capture(2, 2).await;
     ear.send_to(&datagram, target.address()).await.unwrap();
     until(&target, "the sender", |members| members.iter().any(|member| member.node.0 == 2)).await;
-    assert_eq!(target.counters().dropped(DropReason::Replayed), 0, "the first time is no replay");
+    assert_eq!(target.counters().dropped(DropReason::Replayed), 0, "the first delivery must not count as a replay");
 
     for _ in 0..3 {
         ear.send_to(&datagram, target.address()).await.unwrap();
@@ -221,7 +221,7 @@ async fn shutdown_and_drop_release_the_socket() {
     let address = membership.address();
     membership.shutdown().await;
     membership.shutdown().await;
-    assert!(UdpSocket::bind(address).await.is_ok(), "free at once after shutdown");
+    assert!(UdpSocket::bind(address).await.is_ok(), "the port must be free right after shutdown");
 
     let dropped = start(config(1, 2, &[])).await;
     let address = dropped.address();
@@ -231,7 +231,7 @@ async fn shutdown_and_drop_release_the_socket() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEADLINE, free).await.expect("free soon after drop");
+    timeout(DEADLINE, free).await.expect("the port was not released after the drop");
 }
 
 #[tokio::test]

@@ -97,7 +97,7 @@ fn is_name(host: &str) -> bool {
     let label = |label: &str| {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
-    // A last label that consists of digits would be a mistyped IP address.
+    // Refuse a last label that consists only of digits, because such a host is probably a mistyped IP address.
     let last = host.rsplit('.').next().unwrap_or_default();
     host.len() <= HOST_LENGTH_MAX && host.split('.').all(label) && !last.bytes().all(|byte| byte.is_ascii_digit())
 }

@@ -1,11 +1,14 @@
-//! How a starting node joins its datacenter. It takes part in no raft group before other disks have confirmed its boot
-//! (rule `intact-disks-confirm`).
+//! How a starting node joins its datacenter. Its disk may have been replaced or restored from an older copy. So the
+//! node takes part in no raft group before other nodes have confirmed that its disk is the one that they remember (rule
+//! `intact-disks-confirm`).
 //!
-//! `meridian_topology::awaited_confirmations` decides which disks are sufficient. `Identity` evaluates the boots that
-//! they have recorded. This module waits for the confirmations, and responds to other nodes that boot.
+//! `meridian_topology::awaited_confirmations` decides whose confirmations are needed. `Identity` compares the boot
+//! counters that those nodes have recorded with its own. This module waits for the confirmations, and responds to other
+//! nodes that boot.
 //!
-//! If other datacenters remember this datacenter and none of its disks is left, it is founded again
-//! (`one-founding-again`): `meridian_topology::judge_lost_disks` decides that, once every node has responded.
+//! If other datacenters remember this datacenter and none of its disks is left, it is founded again: its raft groups
+//! are created anew (`one-founding-again`). `meridian_topology::judge_lost_disks` decides that, once every node has
+//! responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -130,7 +133,7 @@ impl OwnDisk {
 
 /// A boot that other disks have confirmed.
 pub struct ConfirmedBoot {
-    /// The logs of the datacenter continue under a new incarnation.
+    /// Set if the datacenter's replication logs continue under a new incarnation.
     pub renewal: Option<Renewal>,
     /// Whether the datacenter's raft groups already exist. If so, this node joins them and never founds them.
     pub has_groups: bool,
@@ -149,7 +152,9 @@ enum Founding {
 /// new.
 fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding {
     if boot.disk != DiskState::Unused || reports.is_remembered_here {
-        return Founding::No; // its datacenter has gone on without this disk
+        // Either this disk is not empty, or other nodes of the datacenter remember this node and so still have their
+        // state.
+        return Founding::No;
     }
     let begun = reports.foundings.values().copied().max();
     let remembered = match (reports.remembered, begun) {
@@ -159,8 +164,9 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
             let begun = begun.filter(|begun| *begun > boot.incarnation).map(|begun| Incarnation(begun.0 - 1));
             RememberedBoot { incarnation: begun.unwrap_or(last), ..boot }
         }
-        // This node never reached another datacenter, or does not reach one now. The other nodes decide. If this node
-        // assumed that the datacenter is new, they would mistake its disk for a surviving one.
+        // No other datacenter reports a boot of this node, because the node never reached one or reaches none now. In a
+        // known datacenter, the node follows the decision of the other nodes. If it assumed that the datacenter is new,
+        // they would mistake its disk for a surviving one.
         (None, _) if !is_mapped || !boot.nodes.contains(&boot.node) => return Founding::No,
         (None, Some(begun)) => RememberedBoot { boot_counter: 0, incarnation: Incarnation(begun.0.saturating_sub(1)) },
         (None, None) => {
@@ -169,7 +175,8 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
             return if is_left || others.is_empty() { Founding::No } else { Founding::Awaits(others) };
         }
     };
-    // A node that takes part in the same founding may have written its disk before this one did.
+    // Another node of the same founding may already have initialised its disk. Count that disk as unused, not as a
+    // surviving one.
     let known = reports.remembered.map_or(Incarnation(0), |boot| boot.incarnation);
     let is_founder = |node| reports.foundings.get(node).is_some_and(|founding| *founding > known);
     let disks = reports.siblings.iter();
@@ -213,7 +220,7 @@ pub async fn confirm(
         let (voters, nodes) = (map.groups().control.into_iter().collect(), map.started());
         let boot = Boot { node: config.member.id, disk: identity.disk(), voters: &voters, nodes: &nodes };
         let founding = founding(boot, &reports, map.is_committed());
-        // An empty disk may be one that was lost, and only another datacenter knows that.
+        // An empty disk may be new, or may replace a lost one. Only another datacenter can tell which.
         let is_empty =
             boot.disk == DiskState::Unused && !reports.siblings.values().any(|disk| *disk == DiskState::Intact);
         let is_unheard = reports.remembering_datacenters == 0 && reports.datacenters < config.others.len();
@@ -223,7 +230,7 @@ pub async fn confirm(
             Founding::No => awaited_confirmations(Sound, boot, &reports.siblings),
             Founding::Awaits(silent) => silent.clone(),
             Founding::Again(_) => {
-                // All nodes must found the same groups.
+                // All nodes must found the same groups, so wait for those that have another version of the cluster map.
                 let version = map.version(config.datacenter.id);
                 let others = reports.map_versions.iter().filter(|(_, known)| **known != version);
                 others.map(|(node, _)| *node).collect()
@@ -251,7 +258,8 @@ pub async fn confirm(
         let names = config.datacenter.nodes.iter().filter(|node| awaited.contains(&node.id));
         let names = names.map(|node| node.name.to_string()).collect::<Vec<_>>().join(", ");
         let advice = if is_lost { START_EMPTY } else { RESTART_GROUPS };
-        // A node that was just added may not be known everywhere yet.
+        // A node that was just added may be refused by nodes that do not know it yet. So give up only after refusals
+        // have lasted for `REFUSED_MAX`.
         refused_since = refused_since.filter(|_| reports.refusals > 0 && reports.siblings.is_empty());
         if reports.refusals > 0 && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX {
             bail!(REMOVED);
@@ -323,9 +331,9 @@ mod tests {
     fn all_nodes_found_their_datacenter_under_the_same_new_incarnation() {
         let empty = [(2, EMPTY, None), (3, EMPTY, None)];
         assert_eq!(again(&judge(Some((7, 0)), 0, true, &empty)), Some(1));
-        assert_eq!(again(&judge(Some((7, 0)), 2, true, &empty)), Some(3), "another node has named a later one");
+        assert_eq!(again(&judge(Some((7, 0)), 2, true, &empty)), Some(3), "a later known incarnation");
         let begun = [(2, INTACT, Some(3)), (3, EMPTY, None)];
-        assert_eq!(again(&judge(Some((7, 0)), 3, true, &begun)), Some(3), "it takes part in what has begun");
+        assert_eq!(again(&judge(Some((7, 0)), 3, true, &begun)), Some(3), "it must join the begun founding");
         assert_eq!(again(&judge(None, 3, true, &begun)), Some(3), "also if nobody remembers this node");
         let earlier = [(2, INTACT, Some(2)), (3, EMPTY, None)];
         assert!(matches!(judge(Some((7, 2)), 2, true, &earlier), Founding::No), "the disk of node 2 is left");

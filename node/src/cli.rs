@@ -29,7 +29,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Keeps these options apart from those of a command in its help.
+/// The heading under which the help lists the global options, apart from the options of the command.
 const EVERYWHERE: &str = "Options of every command";
 
 /// How client commands find a cluster. These options can be given before or after the command.
@@ -486,7 +486,7 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// Positional arguments are explained by their names.
+    /// Positional arguments need no description, because their names explain them.
     #[test]
     fn every_command_and_flag_has_a_description() {
         fn look(command: &clap::Command, silent: &mut Vec<String>) {

@@ -50,7 +50,7 @@ pub enum UserCommand {
     },
 }
 
-/// A limit, or none.
+/// The value of a limit option: a number, or `None` for the word `none`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limit(pub Option<u64>);
 

@@ -35,8 +35,8 @@ const SECRET_KEY_VARIABLE: &str = "MERIDIAN_SECRET_KEY";
 #[error("{0}")]
 pub struct UsageError(pub String);
 
-/// Calls the REST port of one node: the first live one of a ready file, so that an operator can inspect the other
-/// datacenters when one is lost.
+/// Calls the REST port of one node. With a ready file, it uses the first node that responds. So an operator can still
+/// inspect the other datacenters when one is lost.
 pub struct AdminClient {
     /// In the order in which they are tried; not empty.
     endpoints: Vec<String>,
@@ -58,18 +58,19 @@ impl AdminClient {
         Self::connect_among(connection, |_, datacenter| datacenter.nodes.iter().any(|other| other.name == node))
     }
 
-    /// `connect` to a datacenter.
+    /// Like `connect`, but uses only the datacenter `name`.
     pub fn connect_to(connection: &ConnectionArgs, name: &str) -> Result<Self> {
         Self::connect_among(connection, |_, datacenter| datacenter.name == name)
     }
 
-    /// `connect` to any datacenter except those in `names`, which may be lost.
+    /// Like `connect`, but avoids the datacenters in `names`, which may be lost.
     pub fn connect_beyond(connection: &ConnectionArgs, names: &[String]) -> Result<Self> {
         Self::connect_among(connection, |_, datacenter| !names.contains(&datacenter.name))
     }
 
-    /// `connect` for a change that depends on the datacenter, because node numbers are unique only within a datacenter.
-    /// With a ready file, only the nodes of the first datacenter are tried.
+    /// Like `connect`, but never falls back to another datacenter: with a ready file, only the nodes of the first
+    /// datacenter are tried. Commands that name a node by its number need this, because the numbers are unique only
+    /// within a datacenter.
     pub fn connect_to_first(connection: &ConnectionArgs) -> Result<Self> {
         Self::connect_among(connection, |place, _| place == 0)
     }
@@ -116,7 +117,7 @@ impl AdminClient {
         if self.endpoints.len() == 1 {
             return Ok(first);
         }
-        // All are checked at once, and the first in their order that responds is used.
+        // Check all endpoints concurrently, and use the earliest one in the list that responds.
         let mut candidates: FuturesOrdered<_> = self
             .endpoints
             .iter()
@@ -158,7 +159,7 @@ impl AdminClient {
         self.call(Method::GET, path, Bytes::new(), CALL_DEADLINE).await
     }
 
-    /// `get` of a response that waits for other nodes.
+    /// Like `get`, with the caller's deadline, for a response that waits for other nodes.
     pub async fn get_within<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<T> {
         self.call(Method::GET, path, Bytes::new(), deadline).await
     }
@@ -215,7 +216,8 @@ impl AdminClient {
     ) -> Result<(StatusCode, String)> {
         let endpoint = self.endpoint().await?;
         let mut request = Request::builder().method(method).uri(format!("{endpoint}{path}"));
-        request = request.header("content-length", body.len()); // hyper omits it for an empty body
+        // Set the length explicitly, because hyper would omit it for an empty body.
+        request = request.header("content-length", body.len());
         for (name, value) in headers {
             request = request.header(*name, *value);
         }

@@ -63,8 +63,8 @@ impl ClientPorts {
         })
     }
 
-    /// Reloads the certificate when its files change, and reopens the log when its file is renamed, for as long as it
-    /// is polled.
+    /// Reloads the certificate when its files change, and reopens the log when its file is renamed. It runs until the
+    /// future is dropped.
     pub async fn follow(self) {
         let tls = async {
             match self.tls {

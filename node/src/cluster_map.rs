@@ -1,8 +1,8 @@
 //! The datacenters of the cluster and their nodes, as this node knows them. They come from the rows of the catalog and
 //! the committed cluster maps, or from `node.toml` until those exist.
 //!
-//! `node.toml` remains authoritative for the addresses that only it can define: this node's own addresses, and the
-//! addresses at which this node reaches the nodes that the file lists. Those may belong to a proxy.
+//! `node.toml` remains authoritative for two kinds of addresses: this node's own, and those of the other nodes that the
+//! file lists. The latter may point to a proxy, which only the file knows about.
 //!
 //! Invariants: a map is replaced only by a newer one; a datacenter that was forgotten does not come back; this node is
 //! always among the nodes of its datacenter.
@@ -103,8 +103,8 @@ impl ClusterMap {
         self.maps.contains_key(&self.own)
     }
 
-    /// All datacenters with their current nodes, the local one first. Forgotten datacenters are omitted, except for the
-    /// local one, which learns from the others that it was forgotten.
+    /// All datacenters with their current nodes, the local one first. Forgotten datacenters are omitted. The local one
+    /// is included even if it was forgotten; it learns that from the other datacenters.
     pub fn datacenters(&self) -> Vec<Datacenter> {
         let (own, others) = self.configured.split_first().expect("the own datacenter is configured");
         let is_configured = |row: &&DatacenterRow| self.configured.iter().any(|known| known.id == row.id);
@@ -128,7 +128,9 @@ impl ClusterMap {
             }
         }
         if is_own && !nodes.iter().any(|node| node.id == self.node.id) {
-            nodes.push(self.node.clone()); // it was removed: it learns that when it registers
+            // This node was removed from the map. Keep it in the list; it finds out about the removal when it
+            // registers.
+            nodes.push(self.node.clone());
         }
         Datacenter { nodes, ..configured.clone() }
     }
@@ -171,9 +173,10 @@ impl ClusterMap {
         datacenter
     }
 
-    /// The map that the control group commits if it has none. It is built from the configuration of this datacenter. If
-    /// the datacenter is founded again, it is the map that the other datacenters remember, with a version higher than
-    /// any that they can have received. A node that was added later has no such map.
+    /// The map that the control group commits if it has none. It is built from the configuration of this datacenter. A
+    /// datacenter that is founded again after losing all disks uses the map that the other datacenters remember
+    /// instead. Its version is raised above any that they can have received. `None` for a node that was added later and
+    /// knows no map.
     pub fn first(&self) -> Option<DatacenterMap> {
         let again = self.own().map(|map| DatacenterMap { version: map.version + MAP_VERSIONS_SKIPPED, ..map.clone() });
         again.or_else(|| self.configured_map())

@@ -30,7 +30,8 @@ const DAY_SECONDS: u64 = 24 * 3600;
 const BUCKET_LOGS_SECONDS: u64 = 300;
 const LOG_RETAIN_BYTES: u64 = 64 << 30;
 const VERIFY_DAYS: u64 = 30;
-/// Clients and proxies wait at least 30 s for the response headers.
+/// The default of `s3.keep_alive_ms`. It is well below the 30 s or more that clients and proxies wait for response
+/// headers.
 const KEEP_ALIVE_MS: u64 = 5000;
 const KEEP_ALIVE_MS_MAX: u64 = 60_000;
 
@@ -95,7 +96,7 @@ pub struct NodeFile {
 pub struct ClusterSection {
     pub name: String,
     pub id: String,
-    /// P: fixed for the life of the cluster, the same in every datacenter.
+    /// The number of partitions. It is fixed for the life of the cluster, and the same in every datacenter.
     pub partitions: u16,
     /// The replica code of volumes for buckets that have none of their own.
     pub replication: String,
@@ -180,7 +181,8 @@ pub struct TimingSection {
     /// Each node reads all of its volumes again within this many days, to find damage.
     #[serde(skip_serializing_if = "is_verify_days_default")]
     pub verify_days: u64,
-    /// How long a request with `x-meridian-after` waits for the writes that its session has seen elsewhere.
+    /// How long a request with `x-meridian-after` waits until the writes that its client has seen elsewhere arrive
+    /// here.
     pub session_wait_ms: u64,
     /// How long a request with `x-meridian-ack: remote` waits for the confirmation of other datacenters.
     pub remote_ack_wait_ms: u64,
@@ -195,7 +197,8 @@ impl Default for TimingSection {
     fn default() -> Self {
         Self {
             clock_skew_ms_max: limits::CLOCK_SKEW_MS_MAX_DEFAULT,
-            // A failed leader is detected after at most 1100 + 1100 ms, so writes resume within 3 s.
+            // With these values, a failed leader is detected after at most two election timeouts (1100 + 1100 ms), so
+            // writes resume within 3 s.
             raft_heartbeat_ms: 300,
             raft_election_ms_min: 700,
             raft_election_ms_max: 1100,
@@ -223,7 +226,7 @@ fn is_verify_days_default(days: &u64) -> bool {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReplicationSection {
-    /// Bytes per second from each other datacenter, for both lanes together; none for no limit.
+    /// Bytes per second from each other datacenter, for metadata and object data together; none for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_bytes_per_second_max: Option<u64>,
 }
@@ -296,7 +299,7 @@ impl Default for S3Section {
 pub struct RestSection {
     /// Who may write blobs.
     pub blob_auth: BlobAuthSetting,
-    /// Whether `/metrics` names buckets and their owners. Every client that reaches the port can read it.
+    /// Whether `/metrics` names buckets and their owners. Every client that reaches the port can read `/metrics`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub bucket_metrics: bool,
 }
@@ -417,7 +420,7 @@ pub struct Datacenter {
 }
 
 impl Datacenter {
-    /// Its nodes as placement sees them.
+    /// The datacenter's nodes with their racks, as input for replica placement.
     pub fn members(&self) -> Vec<meridian_topology::Member> {
         let member = |node: &Member| meridian_topology::Member { node: node.id, rack: node.rack.clone() };
         self.nodes.iter().map(member).collect()

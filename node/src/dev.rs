@@ -42,8 +42,10 @@ pub async fn run(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> 
     for config in &mut configs {
         config.lifecycle.day_seconds = args.lifecycle_day_seconds.unwrap_or(config.lifecycle.day_seconds);
         config.encryption.make_keys = true;
-        config.encryption.customer_keys_over_http = !args.tls; // it listens only on this machine
-        config.s3.domains.push("localhost".to_owned()); // every system resolves its subdomains to loopback
+        // Customer keys are safe without TLS here, because the cluster listens only on this machine.
+        config.encryption.customer_keys_over_http = !args.tls;
+        // This enables virtual-host style (`BUCKET.localhost`), since systems resolve such names to loopback.
+        config.s3.domains.push("localhost".to_owned());
         config.s3.bucket_logs_seconds = BUCKET_LOGS_SECONDS;
     }
     let memory = ProcessMemory::new(&configs[0].limits);
@@ -52,7 +54,8 @@ pub async fn run(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> 
     let starting = try_join_all(configs.into_iter().map(|config| RunningNode::start(config, memory.clone())));
     let nodes = tokio::select! {
         nodes = starting => nodes?,
-        () = stop.received() => return Ok(ExitCode::SUCCESS), // safe, like a kill: the next start continues
+        // Interrupting the start is as safe as a kill. The next start continues the work.
+        () = stop.received() => return Ok(ExitCode::SUCCESS),
     };
     let all_ready = async {
         for node in &nodes {
@@ -122,7 +125,8 @@ fn open_or_create(args: &DevArgs, directory: &Path) -> Result<ReadyFile> {
         wan_address: None,
         public_address: None,
         limits: LimitsSection::default(),
-        // The cluster binds to loopback, and the cookie of a fid is a secret.
+        // Blob writes need no token here, because the cluster binds only to loopback and fids can't be guessed (their
+        // cookie is secret).
         rest: RestSection { blob_auth: BlobAuthSetting::Open, bucket_metrics: true },
         tls: args.tls,
     };

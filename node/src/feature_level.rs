@@ -1,5 +1,5 @@
-//! The feature level that this node announces, and the one that its datacenter already uses
-//! (`meridian_types::FeatureLevel`).
+//! The feature level that this node announces, and the one that its datacenter already uses. A feature level
+//! (`meridian_types::FeatureLevel`) numbers the formats of commands and rows that a release understands.
 
 use std::sync::Arc;
 

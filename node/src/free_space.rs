@@ -36,15 +36,16 @@ pub async fn announce(gossip: Weak<ChitchatMembership>, directory: PathBuf) {
                 }
             }
             Ok(Err(error)) => tracing::warn!(%error, "can't determine the free space of this node's disk"),
-            Err(_) => return, // the runtime ends
+            // The blocking task fails when the runtime shuts down.
+            Err(_) => return,
         }
         drop(gossip);
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
-/// Notices when the disk has room for metadata again, and maintains the ballast file, which reserves space for a full
-/// disk.
+/// Checks periodically whether the disk has room for metadata again. Also maintains the ballast file, which reserves
+/// space that can be freed when the disk is full.
 pub async fn watch(room: Arc<DiskRoom>) {
     loop {
         let looked = Arc::clone(&room);
@@ -53,13 +54,14 @@ pub async fn watch(room: Arc<DiskRoom>) {
             looked.keep_ballast();
         };
         if tokio::task::spawn_blocking(look).await.is_err() {
-            return; // the runtime ends
+            // The blocking task fails when the runtime shuts down.
+            return;
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
 
-/// The metadata operations that a node can't perform because its disk is full.
+/// Why a node can't write metadata because its disk is full, as a message for operators. `None` if it can.
 pub fn missing_for_metadata(room: Room) -> Option<&'static str> {
     match room {
         Room::Metadata => None,

@@ -1,10 +1,11 @@
-//! The owner of this data directory, and how often it has been started (rollback-detected).
+//! The identity file of a data directory: which node owns the directory, and how often that node has been started. The
+//! count shows when a disk was restored from an old copy (rollback-detected).
 //!
 //! The boot counter is raised and synced before the node serves requests; the control group refuses a counter that has
 //! decreased, because that means the disk was restored from an old copy.
 //!
-//! Invariants: a directory of another cluster, datacenter or node is refused, and so is a configuration that would move
-//! existing keys to other partitions, or raft groups to other nodes; only one process at a time uses a directory.
+//! Invariants: a directory of another cluster, datacenter or node is refused. So is a configuration that would move
+//! existing keys to other partitions, or raft groups to other nodes. Only one process at a time uses a directory.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -204,9 +205,10 @@ impl Identity {
         self.stored.boot_counter
     }
 
-    /// Compares this boot with the boots that other nodes have recorded. If its disk went back in time, a node that is
-    /// the only one of its datacenter continues under a new incarnation of its logs. The decision is made durable
-    /// first, so the incarnation is also returned if an earlier start did not finish the renewal.
+    /// Compares this boot with the boots that other nodes have recorded, to detect a disk that went back in time. If
+    /// this node is the only one of its datacenter, it then continues under a new incarnation of its replication logs.
+    /// That decision is made durable first, so the incarnation is also returned if an earlier start did not finish the
+    /// renewal.
     ///
     /// # Errors
     /// `WentBack` or `Replaced` if the datacenter has several `nodes`: the others may have relied on state that this
@@ -280,8 +282,8 @@ impl Identity {
     }
 
     /// Clears the recorded node list once the cluster map differs from it. From then on the map defines the nodes, and
-    /// the configured list is not checked. Until then the record is not changed, because an older release would refuse
-    /// an empty record for the wrong reason.
+    /// the configured list is not checked. The list is kept as long as possible, because an older release would refuse
+    /// to start with an empty list, and would report a misleading reason.
     ///
     /// # Errors
     /// If the record can't be written.
@@ -401,7 +403,8 @@ mod tests {
         let renewal = Some(Renewal::WentBack(Incarnation(3)));
         assert_eq!(identity.judge(&reports(7, 2), 1).unwrap(), renewal);
         assert_eq!(identity.boot_counter(), 8);
-        drop(identity); // a crash before the renewal has finished
+        // Simulate a crash before the renewal has finished.
+        drop(identity);
         let mut identity = take(dir.path(), 1, 1).unwrap();
         assert_eq!((identity.boot_counter(), identity.judge(&reports(7, 2), 1).unwrap()), (9, renewal));
         identity.renewed().unwrap();

@@ -111,7 +111,7 @@ pub fn read_ready(path: &Path) -> Result<ReadyFile> {
         UsageError(format!("{}: {problem}; {advice}", path.display()))
     };
     let text = std::fs::read_to_string(path).map_err(|error| refused(error.to_string()))?;
-    Ok(serde_json::from_str(&text).map_err(|error| refused(format!("is no ready file: {error}")))?)
+    Ok(serde_json::from_str(&text).map_err(|error| refused(format!("is not a ready file: {error}")))?)
 }
 
 /// Writes a file atomically. A new file is readable only by the owner of its directory.
@@ -129,7 +129,7 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
         .with_context(|| format!("create {}", partial.display()))?;
     keep_owner(&file, path, parent);
     file.write_all(content).and_then(|()| file.sync_all()).with_context(|| format!("write {}", partial.display()))?;
-    std::fs::rename(&partial, path).with_context(|| format!("name {}", path.display()))?;
+    std::fs::rename(&partial, path).with_context(|| format!("rename to {}", path.display()))?;
     std::fs::File::open(parent).and_then(|dir| dir.sync_all()).with_context(|| format!("sync {}", parent.display()))
 }
 
@@ -148,7 +148,8 @@ pub fn create_directory(path: &Path) -> Result<()> {
         created => created.with_context(|| format!("create {}", path.display()))?,
     }
     if let Ok(parent) = std::fs::metadata(parent.unwrap_or(Path::new("."))) {
-        let _ = lchown(path, Some(parent.uid()), Some(parent.gid())); // only root may give a directory away
+        // A failure is ignored, because only root may change the owner.
+        let _ = lchown(path, Some(parent.uid()), Some(parent.gid()));
     }
     Ok(())
 }
@@ -161,7 +162,8 @@ fn keep_owner(file: &std::fs::File, path: &Path, parent: &Path) {
         let _ = file.set_permissions(replaced.permissions());
     }
     if let Some(owner) = replaced.or_else(|| std::fs::metadata(parent).ok()) {
-        let _ = fchown(file, Some(owner.uid()), Some(owner.gid())); // only root may give a file away
+        // A failure is ignored, because only root may change the owner.
+        let _ = fchown(file, Some(owner.uid()), Some(owner.gid()));
     }
 }
 
@@ -200,9 +202,9 @@ impl ClusterPlan {
         Ok(code)
     }
 
-    /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the local one. Three
-    /// nodes in two racks get the second copy only if there is no other datacenter, because the loss of one node would
-    /// stop their writes.
+    /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the local one. A
+    /// datacenter of three nodes in two racks is an exception, because with two required copies the loss of one node
+    /// would stop its writes. It gets the second copy only if there is no other datacenter.
     pub fn code(&self) -> ReplicaCode {
         self.code.unwrap_or_else(|| {
             let with_second = ReplicaCode::for_shape(self.datacenters as u8, self.nodes, self.racks);
@@ -218,7 +220,8 @@ impl ClusterPlan {
             let tree = self.tree(0, first, Some(lost));
             tree.is_ok_and(|tree| Policy::new(code, 0).select_local(&tree, first, None).is_ok())
         };
-        self.nodes >= 3 && (1..=u32::from(self.nodes)).all(is_met) // groups of two have no majority without one
+        // With fewer than three nodes, the raft groups lose their majority when one node fails.
+        self.nodes >= 3 && (1..=u32::from(self.nodes)).all(is_met)
     }
 
     /// The placement tree of a datacenter. The node `lost`, if given, is marked as not live.
@@ -328,8 +331,8 @@ impl ClusterPlan {
         let outside = (0..self.datacenters).map(|index| self.datacenter(index, self.wan_address()));
         let outside: Vec<DatacenterSection> = outside.collect::<Result<_>>()?;
         for (index, datacenter) in inside.iter().enumerate() {
-            // As this datacenter's nodes see the cluster: each other at their internal addresses, other datacenters
-            // over the WAN.
+            // The nodes of this datacenter reach each other at their internal addresses, and other datacenters at their
+            // WAN addresses.
             let mut seen = outside.clone();
             seen[index] = datacenter.clone();
             for node in &datacenter.nodes {

@@ -1,7 +1,11 @@
 //! `kms.toml`: the named keys of SSE-KMS. `meridian kms` writes it, nodes read it.
 //!
-//! ```text version = 1 [[key]] id = "reports"      the key id in client requests versions = 2        new objects are
-//! sealed under the newest one disabled = false    neither seals nor opens
+//! ```text
+//! version = 1
+//! [[key]]
+//! id = "reports"      the key id in client requests
+//! versions = 2        new objects are encrypted under the newest version
+//! disabled = false    a disabled key neither encrypts nor decrypts
 //! ```
 //!
 //! The file contains no secret: each version is derived from the cluster's key, which is the same in every datacenter.
@@ -155,7 +159,7 @@ pub struct KeyFile {
 #[derive(Debug)]
 struct Known {
     list: KeyList,
-    /// The modification time of the file when `list` was read.
+    /// The modification time and length of the file when `list` was read.
     seen: Option<(SystemTime, u64)>,
     looked: Instant,
 }

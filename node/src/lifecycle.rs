@@ -1,4 +1,4 @@
-//! The lifecycle worker of a node: its parameters and its figures.
+//! The configuration and the metrics of the worker that applies the lifecycle rules of buckets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

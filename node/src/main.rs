@@ -89,7 +89,8 @@ fn without_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Each connection needs a descriptor, and shells allow 1024 unless a process raises its limit.
+/// Raises the limit of open files to the hard limit. Each connection needs a descriptor, and the usual soft limit is
+/// only 1024.
 fn with_all_descriptors() {
     let allowed = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed });

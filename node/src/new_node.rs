@@ -208,7 +208,8 @@ impl ClusterDirectory {
             secrets: "secrets.toml".into(),
             feature_level_max: None,
             joins: true,
-            datacenter_joins: false, // its catalog comes from the existing nodes
+            // The new node gets its catalog from the existing nodes, not from other datacenters.
+            datacenter_joins: false,
         };
         let members = added.nodes.iter().map(member).collect::<Result<Vec<_>>>()?;
         for section in file.datacenters.iter_mut().filter(|section| section.name == datacenter) {

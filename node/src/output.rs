@@ -14,12 +14,13 @@ use serde::Serialize;
 /// # Errors
 /// If the write failed for another reason than a closed reader.
 pub fn say(text: impl Display) -> Result<bool> {
-    let line = format!("{text}\n"); // in one write: lines of other threads never get in between
+    // Build the line first and write it once, so that output of other threads can't get in between.
+    let line = format!("{text}\n");
     let mut output = std::io::stdout().lock();
     unless_closed(output.write_all(line.as_bytes()).and_then(|()| output.flush())).context("write to standard output")
 }
 
-/// The same as JSON.
+/// Like `say`, for a value that is printed as JSON.
 ///
 /// # Errors
 /// As `say`.
@@ -68,7 +69,8 @@ impl Table {
         self.0.add_row(cells);
     }
 
-    /// Wraps text within cells if the terminal is too narrow. Not for tables from which values are copied.
+    /// Wraps text within cells if the terminal is too narrow. Do not use it for tables with values that users copy,
+    /// because wrapping would split them.
     pub fn fitted(mut self) -> Self {
         self.0.set_content_arrangement(comfy_table::ContentArrangement::Dynamic);
         self

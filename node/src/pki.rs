@@ -59,7 +59,8 @@ impl Authority {
         params.distinguished_name = name("meridian client ports");
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        params.use_authority_key_identifier_extension = true; // some clients demand it (RFC 5280, section 4.2.1.1)
+        // Some clients require this extension (RFC 5280, section 4.2.1.1).
+        params.use_authority_key_identifier_extension = true;
         set_validity(&mut params);
         let certificate = params.signed_by(&key, &self.issuer).context("sign the client ports' certificate")?;
         Ok(NodeCertificate { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
@@ -106,7 +107,8 @@ impl PublicKeyData for NodeKey {
     }
 }
 
-/// The identity of a cluster's CA. Certificates name their issuer by it, so it must not change.
+/// The parameters of a cluster's CA. Its distinguished name must not change, because certificates name their issuer by
+/// it.
 fn params(cluster_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(&format!("meridian cluster {cluster_name}"));
@@ -129,7 +131,7 @@ fn today() -> Date {
 
 fn set_validity(params: &mut CertificateParams) {
     let year = i32::from(today().year());
-    // A day in the past year, so that a node accepts it even if its clock is behind.
+    // Validity begins in the past year, so that a node accepts the certificate even if its clock is behind.
     params.not_before = rcgen::date_time_ymd(year - 1, 1, 1);
     params.not_after = rcgen::date_time_ymd(year + VALID_YEARS, 1, 1);
 }

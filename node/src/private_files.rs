@@ -13,7 +13,7 @@ use rustix::fs::Mode;
 /// Permissions of the group and of others.
 const OTHERS: u32 = 0o077;
 
-/// Must be called before any thread starts.
+/// Sets the umask, so that new files are private to their owner. Must be called before any thread starts.
 pub fn restrict_new_files() {
     rustix::process::umask(Mode::from_raw_mode(OTHERS));
 }
@@ -40,7 +40,8 @@ fn tighten_tree(directory: &Path) -> io::Result<()> {
     tighten_one(directory, &std::fs::metadata(directory)?)?;
     for entry in std::fs::read_dir(directory)? {
         let (path, metadata) = match entry.and_then(|entry| Ok((entry.path(), entry.metadata()?))) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue, // a deleted temporary file
+            // Skip a temporary file that was deleted since the directory was read.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             found => found?,
         };
         if metadata.is_dir() {

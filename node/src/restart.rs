@@ -1,12 +1,12 @@
 //! Restarts the program within the same process, after a full disk has stopped a part of a node.
 //!
-//! RocksDB, raft and the clock can't continue after a write that found no space, and everything that refers to them
-//! would have to be dropped before they are opened again. `exec` ends every thread and closes every file at once. The
-//! process id, arguments and environment stay, so that a supervisor notices nothing (ADR 0160).
+//! RocksDB, raft and the hybrid clock can't continue after a write that found no space. Reopening them would require
+//! dropping everything that refers to them. `exec` is simpler: it ends every thread and closes every file at once. The
+//! process id, arguments and environment stay, so a supervisor notices nothing (ADR 0160).
 //!
-//! Invariants: only a full disk causes a restart, since a failed disk must be checked first (failed-sync-is-final); a
-//! restart happens only when there is free space again; two restarts are at least `INTERVAL_MIN` apart; a signal to
-//! stop ends the process also during a restart.
+//! Invariants: only a full disk causes a restart, because a failed disk must be checked first (failed-sync-is-final). A
+//! restart happens only when there is free space again. Two restarts are at least `INTERVAL_MIN` apart. A signal to
+//! stop ends the process even during a restart.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -22,7 +22,8 @@ use crate::identity::METADATA;
 use crate::server::RunningNode;
 use crate::signals::StopSignals;
 
-/// The free space that a start needs. It is less than the ballast, so that deleting the ballast is enough.
+/// The free space that a start needs. It is less than the size of the ballast (a file that only reserves space), so
+/// deleting the ballast frees enough.
 const FREE_BYTES_MIN: u64 = BALLAST_BYTES * 3 / 4;
 /// The shortest time between two restarts.
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -51,7 +52,7 @@ impl Restart {
     /// Whether there is room for a start on every disk. Ballast is deleted to make room.
     fn has_room(&self) -> bool {
         self.disks.iter().all(|(data, room)| {
-            // The parts may lie on different disks.
+            // Check each directory, because metadata and volumes may be on different disks.
             let parts = [data.clone(), data.join(METADATA), data.join("volumes")];
             let has_room = |part: &PathBuf| !part.exists() || free_bytes(part).is_ok_and(|free| free >= FREE_BYTES_MIN);
             room.look() > Room::Nothing && parts.iter().all(has_room)
@@ -83,7 +84,7 @@ impl Restart {
 }
 
 /// Stops the nodes and starts the program again. Returns only if that fails, or if the process has received a signal to
-/// stop. That signal would be lost in the `exec`.
+/// stop, which the `exec` would lose.
 ///
 /// # Errors
 /// When the program can't be started.

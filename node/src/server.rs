@@ -1,8 +1,8 @@
-//! A running node: its subsystems are started in four phases, storage, consensus, replication and client ports, and
-//! stopped in the reverse order.
+//! A running node. Its subsystems start in four phases: storage, consensus, replication and client ports. They stop in
+//! the reverse order.
 //!
-//! Invariants: nothing is served before the boot is counted and registered (rollback-detected); ports are bound before
-//! anything is started.
+//! Invariants: nothing is served before this start is counted and registered, so that a disk restored from an old copy
+//! is detected (rollback-detected). Ports are bound before anything is started.
 
 mod clients;
 mod consensus;
@@ -68,7 +68,7 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
-    /// Starts a node; it elects leaders and grows volumes in the background (`wait_ready`).
+    /// Starts a node. Leaders are elected and volumes are created in the background; `wait_ready` waits for that.
     pub async fn start(config: NodeConfig, memory: ProcessMemory) -> Result<Self> {
         let node_name = config.member.name.clone();
         Self::start_subsystems(config, memory).await.with_context(|| format!("start node {node_name}"))

@@ -32,8 +32,10 @@ pub type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 pub fn http_client(endpoint: &str, ca_pem: Option<&str>) -> Result<HttpClient> {
     let config = tls_config(endpoint, ca_pem)?;
     let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false); // TLS is above it
-    tcp.set_nodelay(true); // a request and its body are written separately
+    // Accept `https` URLs too, because the TLS connector wraps this one.
+    tcp.enforce_http(false);
+    // Headers and body are written separately, so Nagle's algorithm would delay the body.
+    tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let connector = HttpsConnectorBuilder::new().with_tls_config(config).https_or_http().enable_http1();
     let connector = connector.wrap_connector(tcp);
@@ -49,7 +51,7 @@ pub fn tls_config(endpoint: &str, ca_pem: Option<&str>) -> Result<ClientConfig> 
     if let Some(pem) = ca_pem {
         for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
             let certificate = certificate.map_err(|_| UsageError("the CA's certificate is not in PEM form".into()))?;
-            roots.add(certificate).context("take the CA's certificate")?;
+            roots.add(certificate).context("load the CA's certificate")?;
         }
     }
     if roots.is_empty() && endpoint.starts_with("https:") {

@@ -12,13 +12,14 @@ use meridian_rest::NodeMetrics;
 use meridian_types::{BucketId, PartitionId};
 use metrics::Label;
 
-/// The buckets with series of their own: the first ones by name. The others are summed up in `OTHERS`.
+/// The maximum number of buckets that get their own series, in order of their names. All further buckets are summed up
+/// under the label `OTHERS`.
 const BUCKETS_SHOWN_MAX: usize = 500;
-/// No bucket has this name.
+/// The label for the sum of the remaining buckets. It is not a valid bucket name, so it can't collide with one.
 const OTHERS: &str = "*";
 
-/// Updates the gauges. Unless `named`, all buckets are summed up, because `/metrics` can be read without
-/// authentication.
+/// Updates the gauges. Bucket names appear only if `named` is set, because `/metrics` can be read without
+/// authentication. Otherwise all buckets are summed up.
 pub fn show(metrics: &NodeMetrics, meta: &Meta, named: bool) {
     match led_usage(meta) {
         Ok((buckets, usage)) => {
@@ -48,7 +49,7 @@ fn led_usage(meta: &Meta) -> Result<(Vec<BucketRow>, HashMap<BucketId, Usage>), 
 
 type Series = Vec<(Vec<Label>, f64)>;
 
-/// The series of bytes, and those of objects; at most `named_max` buckets have their own.
+/// Returns the series for bytes and the series for object counts. At most `named_max` buckets get their own series.
 fn series(buckets: &[BucketRow], usage: &HashMap<BucketId, Usage>, named_max: usize) -> (Series, Series) {
     let mut shown: BTreeMap<(&str, &str), Usage> = BTreeMap::new();
     for (place, bucket) in buckets.iter().enumerate() {

@@ -14,7 +14,7 @@ use subtle::ConstantTimeEq;
 
 use crate::secrets::SecretKeeper;
 
-/// The owners of access keys.
+/// Looks up the user that an access key belongs to.
 pub struct Users {
     secrets: SecretKeeper,
     administrator: Arc<Identity>,
@@ -28,7 +28,7 @@ impl Users {
         Self { secrets, administrator: Arc::new(Identity::administrator()), objects, catalog }
     }
 
-    /// The administrator, if this is one of its keys and has not ended.
+    /// Returns the administrator if `access_key` is one of the administrator's keys and has not expired.
     fn administrator(&self, access_key: &str) -> Option<Principal> {
         let keys = self.secrets.admin_keys();
         let key = keys.iter().find(|key| key.access_key.as_bytes().ct_eq(access_key.as_bytes()).into())?;

@@ -80,8 +80,8 @@ impl BatchError {
 
 impl Batch {
     /// A batch for a peer whose cursor is `after`. `entries` are those that follow it, read from the same snapshot as
-    /// `head`, the end of that log. `closed` is the head's only when the entries reach the head; a batch that stops
-    /// short is closed only through its last entry.
+    /// `head`, the end of that log. If the entries reach the head, `closed` is the head's closed timestamp. Otherwise
+    /// it is the timestamp of the last entry.
     ///
     /// # Errors
     /// The last entry does not decode: this log is damaged.

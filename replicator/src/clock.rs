@@ -1,10 +1,11 @@
 //! The guard over the hybrid logical clock: the only source of stamps in a node (stamps-only-rise,
 //! stamps-below-durable-bound).
 //!
-//! The hlc-gen crate, in its manual mode, is the underlying counter. The guard adds: an upper bound that is persisted
-//! in advance, so that stamps never decrease over a restart; a carry when the logical bits run out; a limit on how far
-//! another datacenter's clock may advance this one; and a refusal when the wall clock can't be trusted. It reads no
-//! clock and writes no file: the shell passes in `wall` (of which only the milliseconds count) and persists the bound.
+//! The hlc-gen crate, in its manual mode, is the underlying counter. The guard adds four things. It keeps an upper
+//! bound that is persisted in advance, so that stamps never decrease over a restart. It carries into the milliseconds
+//! when the logical bits run out. It limits how far another datacenter's clock may advance this one. And it refuses to
+//! stamp when the wall clock can't be trusted. The guard reads no clock and writes no file: the shell passes in `wall`
+//! (of which only the milliseconds count) and persists the bound.
 //!
 //! ```text
 //!   ≤ last ──────── next stamp ──────── bound (durable) ──────── wall + skew/2 (most that may become durable)
@@ -121,7 +122,8 @@ impl<P: Plant> ClockGuard<P> {
         let mut guard = Self {
             plant,
             config,
-            generator: HlcGenerator::manual(0), // 0 turns its own drift check off; `observe_remote` does our own check
+            // 0 disables the drift check of hlc-gen, because `observe_remote` checks the skew.
+            generator: HlcGenerator::manual(0),
             beyond_range: Timestamp::ZERO,
             bound: Timestamp::ZERO,
             restart_until: persisted_bound,
@@ -240,9 +242,9 @@ impl<P: Plant> ClockGuard<P> {
     /// When most of them agree with this clock, `WallClockJumped` is cleared too: the jump was a correction, and one
     /// agreeing peer is enough to show it (`clocks-need-a-witness`).
     ///
-    /// A single peer that disagrees shows only that one of two clocks is wrong. A peer in another datacenter is
-    /// protected by `observe_remote`. In the local datacenter nothing checks the stamps that a peer merges, so the node
-    /// that is ahead stops.
+    /// A single peer that disagrees shows only that one of two clocks is wrong. If that peer is in another datacenter,
+    /// this node continues, because `observe_remote` protects the peer from its stamps. Stamps within a datacenter are
+    /// merged unchecked, so there the node whose clock is ahead stops stamping.
     ///
     /// # Errors
     /// `PeersDisagree`: `next` refuses until a later call finds otherwise.
@@ -263,7 +265,8 @@ impl<P: Plant> ClockGuard<P> {
             self.accept_wall();
         }
         if agrees || can_judge {
-            self.peers_disagree = None; // while too few respond, the last result stands
+            // Clear the error only here. While too few peers respond, the last verdict stays in force.
+            self.peers_disagree = None;
         }
         self.peers_disagree.map_or(Ok(()), Err)
     }
@@ -314,7 +317,8 @@ impl<P: Plant> ClockGuard<P> {
     fn raise(&mut self, to: Timestamp) {
         assert!(to > self.last(), "the clock must only move forward");
         if floor_ms(to) > CLOCK_END {
-            self.beyond_range = to; // far above the bound: `next` refuses from here on
+            // hlc-gen can't represent this value. It exceeds every bound, so `next` refuses from now on.
+            self.beyond_range = to;
             return;
         }
         let unix_ms = signed_ms(to.unix_ms());

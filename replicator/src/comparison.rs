@@ -70,7 +70,8 @@ impl ComparisonPoint {
         self.applied.get(&stamp.datacenter).is_some_and(|through| stamp.timestamp <= *through)
     }
 
-    /// Whether both still have a tombstone with this stamp. One of them may have removed an older one.
+    /// Whether both still have a tombstone with this stamp. A tombstone at or below the settled time may already be
+    /// removed on one side.
     pub fn keeps_tombstone(&self, stamp: Stamp) -> bool {
         stamp.timestamp > self.settled
     }
@@ -82,7 +83,8 @@ impl ComparisonPoint {
     }
 }
 
-/// The sum of the hashes of some rows. It finds faults, not forgeries: members of a cluster trust each other.
+/// The sum of the hashes of some rows. It detects accidental differences but not forged ones, which is enough because
+/// the members of a cluster trust each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Fingerprint {
     pub rows: u64,

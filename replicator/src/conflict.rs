@@ -89,7 +89,7 @@ mod tests {
         assert!(!is_concurrent(&seen, dc(1), at(1, 7)));
         assert!(!is_concurrent(&seen, dc(1), at(1, 3)));
         assert!(is_concurrent(&seen, dc(1), at(1, 8)));
-        assert!(is_concurrent(&seen, dc(1), at(2, 7)), "another incarnation's 7 is another entry");
+        assert!(is_concurrent(&seen, dc(1), at(2, 7)), "entry 7 of a later incarnation was not seen");
         assert!(is_concurrent(&seen, dc(2), at(1, 1)), "nothing of datacenter 2 had been seen");
     }
 }

@@ -61,7 +61,7 @@ pub enum CopyEvent {
     Started {
         stage: CopyStage,
     },
-    /// The member counts this datacenter as having nothing.
+    /// The member has confirmed that it counts this datacenter as having no data (step 1).
     Counted,
     /// A part was read from the member's view (a snapshot) with this id, and is merged. `stage` is the stage that is
     /// now committed.
@@ -215,7 +215,8 @@ impl<P: Plant> PartitionCopy<P> {
         if self.in_progress.take().is_none() {
             return;
         }
-        self.view = None; // another member or another view continues after the committed key
+        // Drop the view. The retry opens a new one, perhaps at another member, after the last committed key.
+        self.view = None;
         self.problem = Some(reason);
         let after_ms = (BACKOFF_MS_MIN << self.failures.min(8)).min(BACKOFF_MS_MAX);
         self.failures = self.failures.saturating_add(1);

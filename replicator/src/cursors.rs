@@ -1,8 +1,8 @@
 //! Cursors: how far one datacenter has durably applied another's log of a partition. Each mutation carries a vector of
 //! them, so that concurrency is known and never inferred from stamps (concurrency-without-clocks).
 //!
-//! It does not check whether a step is allowed: `check_batch` does. Invariants: a vector is sorted by datacenter and
-//! names each at most once and only above zero, also after decoding, so equal vectors have equal bytes; `advance` never
+//! `check_batch`, not this module, checks whether a cursor may advance. Invariants: a vector is sorted by datacenter,
+//! and has no duplicates and no zero cursors, even after decoding. So equal vectors have equal bytes. `advance` never
 //! moves a cursor back.
 
 use std::fmt;
@@ -35,8 +35,9 @@ impl From<LogPosition> for OriginCursor {
     }
 }
 
-/// How far one partition has applied one origin's log. `applied_through` is the partition's share of W_meta: everything
-/// that the origin stamped at or below it in this partition has been applied here.
+/// How far one partition has applied one origin's log. `applied_through` is the partition's contribution to the
+/// metadata watermark (W_meta): everything that the origin stamped at or below it in this partition has been applied
+/// here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     pub position: LogPosition,

@@ -1,8 +1,8 @@
 //! The delivery of one partition's events to one webhook, as a state machine (events-wait-for-accept).
 //!
-//! The shell performs one effect at a time and returns one event for it. The leader of the partition runs the delivery.
-//! A new leader begins at the committed progress, so it resends the events whose delivery the old leader had not
-//! committed.
+//! The caller (the shell) performs one `DeliveryEffect` at a time, and returns its result as a `DeliveryEvent`. The
+//! leader of the partition runs the delivery. A new leader begins at the committed progress, so it resends the events
+//! whose delivery the old leader had not committed.
 //!
 //! ```text
 //!            ┌──────────── accepted, or nothing to send ───────────┐
@@ -220,7 +220,8 @@ impl<P: Plant> EventDelivery<P> {
         }
         self.is_at_end = page.through <= self.progress.through;
         self.pass(page.through);
-        (self.failures, self.problem) = (0, None); // no event up to here is pending
+        // Clear the failure, because no undelivered event is left up to this position.
+        (self.failures, self.problem) = (0, None);
     }
 
     /// Advances the progress, and resets the refusal count for the next event.
@@ -235,7 +236,8 @@ impl<P: Plant> EventDelivery<P> {
     fn refused(&mut self, now_ms: u64, reason: String) {
         let Some(page) = self.page else { return };
         if page.events > 1 {
-            self.single_through = Some(page.through); // one by one, to find the event that is refused
+            // Resend these events one by one, to find the event that the receiver refuses.
+            self.single_through = Some(page.through);
             return self.pause(now_ms, reason);
         }
         self.refusals += 1;
@@ -247,7 +249,7 @@ impl<P: Plant> EventDelivery<P> {
         self.pass(page.through);
     }
 
-    /// The next attempt reads the events again.
+    /// Schedules a retry with exponential backoff. Drops the page, so that the retry reads the events again.
     fn pause(&mut self, now_ms: u64, reason: String) {
         let pause = PAUSE_MS_MIN.saturating_mul(1 << self.failures.min(16)).min(PAUSE_MS_MAX);
         self.failures = self.failures.saturating_add(1);

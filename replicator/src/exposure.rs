@@ -79,8 +79,9 @@ pub fn exposed_planted<P: Plant>(
     let copies: Vec<(DatacenterId, &HeldCopies)> =
         others.iter().map(|(other, report)| (*other, report.sources.get(&id).unwrap_or(&nothing))).collect();
     let shall_have = |other: &DatacenterId| own.mirrored_to.get(other).copied().unwrap_or(0);
-    // W_data covers the bytes that a destination has to mirror. If all mirror everything, the most advanced destination
-    // decides; otherwise a write is complete elsewhere only once all destinations have passed it.
+    // A destination's `durable` position covers only the bytes that this destination has to mirror. If every
+    // destination mirrors every volume, the most advanced one decides. Otherwise a write is complete elsewhere only
+    // once all destinations have passed it.
     let is_uniform = copies.iter().all(|(other, _)| shall_have(other) == own.volume_bytes);
     let whole = |partition: &PartitionId| {
         let sequences = copies.iter().map(|(_, copies)| copies.durable.get(partition).copied().unwrap_or(0));
@@ -144,8 +145,9 @@ impl Returning<'_> {
         only_here.map(|(_, bytes)| *bytes).fold(0, u64::saturating_add)
     }
 
-    /// A write counts as being elsewhere only if one datacenter has both its row and its bytes: a third one that
-    /// mirrors everything, or what `through_lost` covers.
+    /// Counts the writes of the lost datacenter that are complete only here. A write is complete elsewhere only if a
+    /// single datacenter has both its row and its bytes. That is true if a third datacenter that mirrors everything has
+    /// the write, or if `through_lost` covers the write.
     fn writes(&self) -> u64 {
         let Self { here, report, rebuild, third } = self;
         let due = |other: &DatacenterId| report.mirrored_to.get(other).copied().unwrap_or(0);

@@ -1,4 +1,5 @@
-//! Determines when replaced data that is older than stable-data can no longer be needed by a running read.
+//! Determines when no running read can need replaced data any more. *Stable-data* is the time up to which every
+//! datacenter has all writes, including their bytes.
 //!
 //! A read that begins after a row was replaced everywhere finds the new row. A read that began earlier may continue for
 //! a limited time (`READ_AFTER_REPLACEMENT_MS_MAX`), so bytes are deleted that much later than stable-data allows.
@@ -10,8 +11,8 @@ use std::collections::VecDeque;
 use meridian_types::Timestamp;
 use meridian_types::limits::READ_AFTER_REPLACEMENT_MS_MAX;
 
-/// Added to the duration of a read: clocks of other nodes run a little slower, and a read checks its row between
-/// pieces.
+/// A safety margin on the longest read. The clocks of other nodes may run a little slower, and a read rechecks its row
+/// only between pieces.
 const MARGIN_MS: u64 = 5_000;
 /// At most one value is recorded in this time, which bounds the memory.
 const RESOLUTION_MS: u64 = 1_000;

@@ -5,8 +5,8 @@
 //! the effects. Mutations are opaque bytes here; the index interprets them.
 //!
 //! Invariants:
-//! - A cursor moves only over a batch that names it as its start, is dense, and extends its hash (rollback-detected,
-//!   entry-never-skipped).
+//! - A cursor moves only over a batch that starts at the cursor, has no gaps, and continues the cursor's hash chain
+//!   (rollback-detected, entry-never-skipped).
 //! - A watermark moves only forward, and anything unknown holds it back (closed-before-watermark).
 //! - No stamp is issued above the persisted bound, nor at or below the bound of an earlier boot
 //!   (stamps-below-durable-bound).

@@ -29,10 +29,10 @@ pub struct LogEntry {
     pub incarnation: Incarnation,
     /// Dense from 1 in the origin's log of this partition; a new incarnation continues the count.
     pub sequence: Sequence,
-    /// What the origin had applied of the others' logs of this partition when it applied this entry
+    /// How far the origin had applied the other datacenters' logs of this partition when it applied this entry
     /// (concurrency-without-clocks).
     pub cursors: CursorVector,
-    /// Encoded by the index.
+    /// The mutation, as encoded by the object index. It is opaque to this crate.
     pub mutation: Bytes,
     /// The span in which a sampled write was committed. The version of the record shows whether it is present.
     #[serde(skip)]

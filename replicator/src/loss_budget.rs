@@ -2,7 +2,8 @@
 //! (`loss-within-budget`).
 //!
 //! A write is acknowledged at once while another datacenter has everything that is older than the budget. Otherwise it
-//! waits until another datacenter has the write itself.
+//! waits until another datacenter has the write itself. Below, W_data is the data watermark: the time up to which the
+//! other datacenter has all writes, including their bytes.
 //!
 //! ```text
 //!        W_data of the other datacenter            now
@@ -10,9 +11,9 @@
 //!     has a copy │ would be lost: at most the budget │
 //! ```
 //!
-//! So the oldest and the newest acknowledged write that are lost with a datacenter are at most the budget apart. No
-//! rule can do more for a write that was acknowledged just before its link failed: that write keeps aging until the
-//! link is restored, or the datacenter is lost.
+//! So the oldest and the newest acknowledged write that are lost with a datacenter are at most the budget apart. The
+//! budget does not limit the age of a lost write: a write that was acknowledged just before the link failed keeps aging
+//! until the link is restored, or the datacenter is lost.
 //!
 //! Invariant: the lag grows while no report arrives, because it is the time from the reported W_data until now. It is
 //! never the lag at the time of the report.
@@ -114,8 +115,8 @@ pub enum Acknowledgement {
 }
 
 impl LossBudget {
-    /// `needs_all`: the datacenters store different bytes, so the report of one proves nothing about the bytes of the
-    /// others.
+    /// Decides when a write may be acknowledged. Set `needs_all` if the other datacenters mirror different volumes.
+    /// Then all of them must be within the budget, and not just one.
     pub fn acknowledgement(&self, now: Timestamp, copies: &[KnownCopy], needs_all: bool) -> Acknowledgement {
         self.acknowledgement_planted(Sound, now, copies, needs_all)
     }

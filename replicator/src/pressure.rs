@@ -1,12 +1,13 @@
 //! Replication backpressure (`replication_backpressure`): how a source slows its own writers when a reachable
 //! destination does not keep up.
 //!
-//! A destination reports its W_data with each request, unless something other than its speed holds it back. Everything
-//! written up to W_data is done; the rate at which that total grows is the destination's *speed*. Its *lag* is the age
-//! of the oldest chunk that it does not have yet. When the lag exceeds a limit, chunks pass in order at a multiple of
-//! the destination's speed, however many clients write. The multiple falls as the lag grows. This applies to slow peers
-//! only: a silent peer slows no write. When a peer returns, the lag that it has accumulated is its *allowance*. The
-//! allowance shrinks by half a second per second, and only lag beyond it slows writes.
+//! With each request, a destination reports its data watermark (W_data): the time up to which it has all writes,
+//! including their bytes. It reports none if something other than its speed holds it back. The destination's *speed* is
+//! the rate at which the number of bytes written up to its W_data grows. Its *lag* is the age of the oldest chunk that
+//! it does not have yet. When the lag exceeds a limit, chunks pass in order at a multiple of the destination's speed,
+//! however many clients write. The multiple falls as the lag grows. This applies to slow peers only: a silent peer
+//! slows no write. When a peer returns, the lag that it has accumulated is its *allowance*. The allowance shrinks by
+//! half a second per second, and only lag beyond it slows writes.
 //!
 //! While nothing is written, W_data advances only rarely, so it shows neither the lag nor the speed. Both are therefore
 //! measured from the first chunk after such a pause.
@@ -72,7 +73,7 @@ pub struct Turn {
     cost: u64,
 }
 
-/// See the module. All times are of one monotonic clock, sizes in bytes.
+/// The queue that delays chunks for slow destinations. All times come from one monotonic clock. Sizes are in bytes.
 #[derive(Debug, Clone, Default)]
 pub struct WritePressure {
     destinations: BTreeMap<DatacenterId, Destination>,
@@ -123,7 +124,8 @@ impl WritePressure {
         match durable_at_ms.and_then(|at_ms| self.passed.at(at_ms)) {
             Some(total) => {
                 if lag_ms == Some(0) {
-                    done.clear(); // it was idle, which shows nothing about its speed
+                    // Discard the samples, because an idle destination shows nothing about its speed.
+                    done.clear();
                 }
                 note_done(&mut done, now_ms, total, lag_ms.is_some_and(|lag_ms| lag_ms <= LAG_MS_FREE));
             }
@@ -222,7 +224,8 @@ impl Destination {
     }
 }
 
-/// The percentage of a destination's speed at which chunks pass when its backlog takes it `backlog_ms`.
+/// The percentage of a destination's speed at which chunks pass when the destination needs `backlog_ms` to fetch its
+/// backlog.
 fn share_percent(backlog_ms: u64) -> u64 {
     (200 - 100 * backlog_ms.min(2 * BACKLOG_MS) / BACKLOG_MS).max(50)
 }

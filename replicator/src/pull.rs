@@ -1,7 +1,9 @@
-//! Decides a source's response to a pull, and so enforces rollback-detected in one function.
+//! Decides how a source responds to a pull of its log. This is the one function that detects a log that was rolled back
+//! (rollback-detected).
 //!
 //! It reads no log: the caller looks up the hash. Invariant: entries are served only after a position that this log
-//! itself holds, so a source whose disks went back in time never lets a peer skip what the source has written since.
+//! itself holds. So if the source's disks went back in time, no peer can skip the entries that the source has written
+//! since then.
 
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Sound};
 
@@ -71,7 +73,8 @@ pub fn decide_pull_planted(
     match here {
         Some(here) if here != asked.hash => PullDecision::Refuse(PullRefusal::HashMismatch { asked, here }),
         _ if asked.sequence.next() < oldest_kept => PullDecision::NeedsFullSync,
-        None if asked.sequence < oldest_kept => PullDecision::NeedsFullSync, // truncated: can't be compared
+        // The entry at the cursor was trimmed, so its hash can't be compared.
+        None if asked.sequence < oldest_kept => PullDecision::NeedsFullSync,
         None => PullDecision::Refuse(PullRefusal::UnknownPosition { asked }),
         Some(_) if asked.sequence == head.sequence => PullDecision::UpToDate,
         Some(_) => PullDecision::Serve { from: asked.sequence.next() },
@@ -120,7 +123,8 @@ mod tests {
 
     #[test]
     fn a_restored_source_rejects_positions_that_it_has_lost() {
-        // Restored to 400 of 500, under a new incarnation that has reached 450 and then 600.
+        // The peer has applied 500 entries. The source is restored to entry 400, and continues in a new incarnation to
+        // 450 and then 600.
         let peer = position(1, 500, 50);
         for head in [position(1, 400, 40), position(2, 450, 45)] {
             let decision = decide(head, 1, peer, None);

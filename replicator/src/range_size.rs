@@ -12,7 +12,7 @@ const TOOK_MS_LOW: u64 = 200;
 /// After a range that took more than this, the size is halved.
 const TOOK_MS_HIGH: u64 = 800;
 
-/// See the module.
+/// The request size for one link. It adapts to how long earlier requests took.
 #[derive(Debug, Clone, Copy)]
 pub struct RangeSize {
     bytes: usize,

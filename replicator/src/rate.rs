@@ -11,7 +11,7 @@ const BURST_MS: u64 = 250;
 /// The smallest range worth a request.
 const RANGE_BYTES_MIN: u64 = 64 << 10;
 
-/// See the module.
+/// A token bucket that limits the bytes received per second.
 #[derive(Debug, Clone)]
 pub struct RateCap {
     bytes_per_second_max: u64,
@@ -69,7 +69,7 @@ mod tests {
         let mut cap = RateCap::new(1000, 0);
         assert_eq!(cap.wait_ms(0), 0);
         cap.spend(0, 1250);
-        assert_eq!(cap.wait_ms(0), 1000, "a burst of 250 bytes was free");
+        assert_eq!(cap.wait_ms(0), 1000, "the first 250 bytes are the burst and must not add to the wait");
         assert_eq!(cap.wait_ms(999), 1);
         assert_eq!(cap.wait_ms(1000), 0);
     }

@@ -14,13 +14,14 @@ use meridian_types::{DatacenterId, Plant, Planted, Timestamp};
 
 use crate::{Cursor, LogHead};
 
-/// A relay is replaced by another one only if that is ahead by more than this: reports are a few seconds old.
+/// A relay is replaced by another one only if the other is ahead by more than this. Smaller differences mean little,
+/// because reports are a few seconds old.
 const AHEAD_MS_MIN: u64 = 10_000;
 /// How long a relay that could not serve is not chosen again.
 const REFUSED_MS: u64 = 5_000;
 
-/// How long one survivor relays what is left of a forgotten origin before the next one does: each may have something
-/// that the others are missing.
+/// How long each surviving member serves as the relay for a forgotten origin. The survivors take turns, because each
+/// may have data that the others are missing.
 const FORGOTTEN_TURN_MS: u64 = 15_000;
 
 /// Where to pull from.
@@ -144,7 +145,7 @@ mod tests {
         RelayCandidate { datacenter: dc(id), applied_through: Timestamp::from_unix_ms(BASE_MS + unix_ms), responds }
     }
 
-    /// After the first timestamp.
+    /// A Unix time after 2024, because earlier times all map to the zero timestamp.
     const BASE_MS: u64 = 1_800_000_000_000;
 
     #[test]

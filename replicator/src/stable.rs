@@ -62,7 +62,8 @@ pub struct SourceReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReport {
     pub member: DatacenterId,
-    /// Everything that this member has committed itself so far is stamped at or below it. Read after `sources`.
+    /// All writes that this member has committed so far are stamped at or below this. The member must read this value
+    /// after `sources`.
     pub stamped_through: Timestamp,
     pub sources: Vec<SourceReport>,
 }
@@ -179,7 +180,7 @@ impl<P: Plant> StableView<P> {
             (meta, data) = (meta.min(pair.0), data.min(pair.1));
         }
         let stamped = self.reports.values().map(|report| report.stamped_through).max().unwrap_or(Timestamp::ZERO);
-        // A single member has everything.
+        // Cap both times at the newest stamp. A cluster of one member has no pairs, so they would otherwise be `MAX`.
         (meta, data) = (meta.min(stamped), data.min(stamped));
         self.times.meta = self.times.meta.max(meta);
         self.times.data = self.times.data.max(data);

@@ -32,7 +32,8 @@ use crate::{Batch, BatchError, Cursor, OriginCursor, check_batch};
 const BACKOFF_MS_MIN: u64 = 100;
 /// The longest wait between retries, and so the longest time until a restored link is used again.
 const BACKOFF_MS_MAX: u64 = 2_000;
-/// How often a held stream is retried: it needs an operator or a full sync.
+/// How often a held stream is retried. The interval is long because such a stream usually needs an operator or a full
+/// sync.
 const HELD_RETRY_MS: u64 = 5_000;
 
 /// The most batches that are proposed and not yet applied. With a 100 ms round trip and a 20 ms commit, a higher limit
@@ -377,7 +378,7 @@ impl Stream {
 
     fn hold(&mut self, now_ms: u64, reason: HoldReason, effects: &mut Vec<Effect>) {
         let after_ms = match &reason {
-            // Waiting does fix this failure if the clock is only slightly ahead.
+            // Retry sooner if the origin's clock is only slightly ahead, because the local clock will catch up.
             HoldReason::Skewed { ahead_ms } => (*ahead_ms).clamp(BACKOFF_MS_MIN, HELD_RETRY_MS),
             _ => HELD_RETRY_MS,
         };

@@ -1,8 +1,9 @@
 //! What the survivors of a lost datacenter have of it: where its logs end, and how much of each volume is left.
 //!
 //! A log ends at the last entry that any survivor has, and a volume at the longest verified mirror (`one-adopter`). The
-//! end is final once no survivor accepts anything more from the lost datacenter itself, and all have the same entries:
-//! they pull them from each other (`any-member-relays`). Pure: the shell fetches the reports.
+//! end is final once no survivor accepts anything more from the lost datacenter itself, and all survivors have the same
+//! entries. They pull missing entries from each other (`any-member-relays`). This module performs no I/O; the caller
+//! fetches the reports.
 //!
 //! Invariants: a survivor that has not reported is never left out; an end never moves back.
 
@@ -193,7 +194,7 @@ mod tests {
         let given: Vec<VolumeId> = (2..=5).flat_map(|id| all.further_mirrors(dc(id))).collect();
         assert_eq!(given, [VolumeId::from_raw(0x201).unwrap()]);
         all.0.insert(dc(5), None);
-        assert!((2..=5).all(|id| all.further_mirrors(dc(id)).is_empty()), "one has not reported");
+        assert!((2..=5).all(|id| all.further_mirrors(dc(id)).is_empty()), "assigned while a survivor is silent");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Watermarks: how far a source's history is visible here (W_meta) and durable here (W_data), closed-before-watermark.
+//! The watermarks of a source datacenter (closed-before-watermark). W_meta is the time up to which its metadata is
+//! applied here. W_data is the time up to which its bytes are durable here too.
 //!
 //! W_data of a source is the minimum of its W_meta, of the closed timestamp of its volume registry ("these are all
 //! volumes that hold anything ≤ T"), and of each volume whose mirror set includes this datacenter. This module fetches
@@ -8,7 +9,7 @@
 //! - The value only moves forward, except in `restart`; anything unknown, unreported, missing or parked holds it back.
 //! - A volume counts as complete through T only when a report said "everything ≤ T lies below `committed`" and all
 //!   bytes below that `committed` are durable here, with no parked range among them.
-//! - A volume that a report no longer names stays counted: absence is never read as deletion.
+//! - A volume that is missing from a later report still counts. Its absence is never taken for a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

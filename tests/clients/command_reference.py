@@ -21,7 +21,8 @@ ENTRY = re.compile(r"^ {2,6}((?:-\w, )?(?:--|<|\[|[a-z]).*?)(?: {2,}(\S.*))?$")
 
 
 def sections(program, words):
-    """The help of a command by heading: a list of (name, description). The text before the first heading is under ``."""
+    """The help of a command by heading: a list of (name, description). The text before the first heading is under
+    ``."""
     done = subprocess.run([program, *words, "-h"], capture_output=True, text=True, check=True, env={"COLUMNS": "100"})
     found, heading = {"": []}, ""
     for line in done.stdout.splitlines():
@@ -60,7 +61,8 @@ def describe(program, words, lines):
     commands = [name for name, _ in help_text.get("Commands", []) if name != "help"]
     if words:
         lines += ["", f"{'##' if len(words) == 1 else '###'} {' '.join(words)}", "", sentence(about)]
-        usage = re.sub(r" meridian [a-z ]+<COMMAND>$", "", usage)  # of a command that can also have subcommands
+        # If the subcommand is optional, the help has a second usage line for it. Drop that line.
+        usage = re.sub(r" meridian [a-z ]+<COMMAND>$", "", usage)
         if not usage.endswith("<COMMAND>"):
             lines += ["", "```text", usage, "```"]
             lines += table(help_text.get("Arguments", []) + help_text.get("Options", []))

@@ -305,7 +305,8 @@ class Raw:
     ):
         """`headers` are signed; `after` is added to the signed request and `drop` removed from it."""
         url = self.endpoint(datacenter) + path
-        signed_body = body if presign is None else b""  # botocore would treat it as a form and add it to the URL
+        # Hide the body when presigning, because botocore would treat it as a form and add it to the URL.
+        signed_body = body if presign is None else b""
         request = botocore.awsrequest.AWSRequest(method, url, headers=dict(headers or {}), data=signed_body)
         if user is not None:
             keys = botocore.credentials.Credentials(*(self.cluster.admin if user == "admin" else KEYS.get(user, user)))

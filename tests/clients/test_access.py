@@ -119,8 +119,10 @@ class TestLists:
 
     def test_an_unknown_permission_is_refused(self, raw, bucket):
         document = (
-            b'<AccessControlPolicy xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"><Owner><ID>ann</ID></Owner><AccessControlList><Grant>'
-            b'<Grantee xsi:type="CanonicalUser"><ID>bob</ID></Grantee><Permission>EVERYTHING</Permission></Grant></AccessControlList></AccessControlPolicy>'
+            b'<AccessControlPolicy xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance">'
+            b'<Owner><ID>ann</ID></Owner><AccessControlList><Grant>'
+            b'<Grantee xsi:type="CanonicalUser"><ID>bob</ID></Grantee><Permission>EVERYTHING</Permission>'
+            b'</Grant></AccessControlList></AccessControlPolicy>'
         )
         answer = raw("PUT", f"/{bucket}?acl", body=document)
         assert (answer.status, answer.code) == (400, "MalformedACLError") or (answer.status, answer.code) == (

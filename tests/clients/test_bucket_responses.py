@@ -131,7 +131,8 @@ def test_unsupported_configurations_are_refused(s3, raw, bucket):
         body=b"<VersioningConfiguration><Status>Enabled</Status><MfaDelete>Maybe</MfaDelete></VersioningConfiguration>",
     )
     assert (answer.status, answer.code) == (400, "MalformedXML")
-    with refused(501, "NotImplemented"):  # no notification would be sent
+    # EventBridge is refused, because accepting it would silently send no notifications.
+    with refused(501, "NotImplemented"):
         s3.put_bucket_notification_configuration(
             Bucket=bucket, NotificationConfiguration={"EventBridgeConfiguration": {}}
         )
@@ -173,7 +174,10 @@ def test_a_lifecycle_returns_its_minimum_object_size(s3, raw, bucket):
         answer = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
         assert answer["TransitionDefaultMinimumObjectSize"] == returned and answer["Rules"] == rules["Rules"]
     assert 'rule-id="a"' in headers(s3.put_object(Bucket=bucket, Key="k"))["x-amz-expiration"]
-    document = b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>"
+    document = (
+        b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/>"
+        b"<Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>"
+    )
     answer = raw("PUT", f"/{bucket}?lifecycle", {"x-amz-transition-default-minimum-object-size": "tiny"}, document)
     assert (answer.status, answer.code) == (400, "InvalidArgument")
 

@@ -41,7 +41,8 @@ def base64_of(algorithm):
     return base64.b64encode(CHECKS[algorithm]).decode()
 
 
-@pytest.mark.parametrize("algorithm", [name for name in ALGORITHMS if name != "MD5"])  # botocore does not compute it
+# MD5 is left out, because botocore can't compute it as a trailing checksum.
+@pytest.mark.parametrize("algorithm", [name for name in ALGORITHMS if name != "MD5"])
 def test_a_checksum_in_a_trailer_is_verified(s3, bucket, algorithm):
     import io
 
@@ -176,7 +177,8 @@ def test_parts_get_the_checksum_of_their_upload(clients, bucket):
     for number, part in enumerate(data, 1):
         sent = plain.upload_part(**named, PartNumber=number, Body=part)
         parts.append({"PartNumber": number, "ETag": sent["ETag"]})
-    assert "ChecksumCRC64NVME" not in sent  # it covers the whole object; none was requested for the parts
+    # The default checksum covers only the whole object, so a part's response has none.
+    assert "ChecksumCRC64NVME" not in sent
     done = plain.complete_multipart_upload(**named, MultipartUpload={"Parts": parts})
     whole = plain.put_object(Bucket=bucket, Key="whole", Body=b"".join(data))
     assert (done["ChecksumCRC64NVME"], done["ChecksumType"]) == (whole["ChecksumCRC64NVME"], "FULL_OBJECT")

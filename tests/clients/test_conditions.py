@@ -193,7 +193,8 @@ class TestDelete:
             ).status
             == 204
         )
-        assert raw("DELETE", f"/{bucket}/k", {"x-amz-if-match-size": "6"}).status == 204  # the object no longer exists
+        # The object no longer exists, so the size condition is ignored.
+        assert raw("DELETE", f"/{bucket}/k", {"x-amz-if-match-size": "6"}).status == 204
 
     def test_a_star_matches_any_object(self, s3, bucket, etag):
         assert status(s3.delete_object(Bucket=bucket, Key="k", IfMatch="*")) == 204

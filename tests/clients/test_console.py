@@ -39,7 +39,8 @@ def browser():
         pytest.skip("no Chromium is installed")
     expect.set_options(timeout=DEADLINE)
     with sync_api.sync_playwright() as playwright:
-        # console.test is served over plain HTTP and is not localhost, so its pages are not secure contexts.
+        # Browsers offer WebCrypto only over HTTPS or on localhost. The host console.test is neither, so a test can
+        # open the console without WebCrypto.
         arguments = ["--no-sandbox", "--host-resolver-rules=MAP console.test 127.0.0.1"]
         browser = playwright.chromium.launch(executable_path=program, args=arguments)
         yield browser
@@ -60,8 +61,8 @@ class Console:
         self.page.goto(rest + "/ui")
 
     def note(self, message):
-        # Chromium reports each unsuccessful response, such as the 403 to a wrong key, and a header that it ignores
-        # without TLS.
+        # Two errors that Chromium logs are expected: a failed response, such as the 403 for a wrong key, and a header
+        # that Chromium ignores without TLS.
         expected = ("Failed to load resource", "Cross-Origin-Opener-Policy header has been ignored")
         if message.type == "error" and not any(text in message.text for text in expected):
             self.problems.append(message.text)
@@ -93,7 +94,7 @@ class Console:
 
 @pytest.fixture
 def console(browser, cluster):
-    """Opens consoles, signed in unless `keys` is None, and closes them at the end."""
+    """Yields a function that opens a console and signs in, unless `keys` is None. Closes the consoles afterwards."""
     opened = []
 
     def opens(keys=cluster.admin, rest=cluster.datacenters["dc-a"]["rest"], **options):
@@ -109,7 +110,7 @@ def console(browser, cluster):
 
 
 def client(datacenter, keys):
-    """An S3 client for a datacenter of a ready file."""
+    """An S3 client for `datacenter`, which is an entry of the cluster's ready.json."""
     return boto3.client(
         "s3",
         endpoint_url=datacenter["s3"],
@@ -165,7 +166,7 @@ def test_objects_are_uploaded_found_shared_and_restored(console, cluster, client
     chooser.value.set_files([small, large])
     expect(one.page.get_by_text("Uploads are complete")).to_be_visible()
     stored = s3.get_object(Bucket=bucket, Key="large.bin")
-    assert stored["Body"].read() == large.read_bytes() and stored["ETag"].endswith('-3"'), "40 MiB are sent in parts"
+    assert stored["Body"].read() == large.read_bytes() and stored["ETag"].endswith('-3"'), "wrong bytes or part count"
 
     cluster.settle()
     one.page.get_by_role("link", name=small.name).click()
@@ -350,7 +351,7 @@ def test_pages_fit_a_phone_and_are_used_by_keyboard(console, scheme):
 
 
 def test_a_cut_and_its_healing_are_shown(browser, console, tmp_path):
-    """dc-c is stopped and continued, as if its network had failed."""
+    """Pauses dc-c with SIGSTOP to simulate a network failure, and then resumes it."""
     separate = Separate(tmp_path / "cluster")
     with contextlib.ExitStack() as stack:
         for name in DATACENTERS:

@@ -1,4 +1,4 @@
-"""Copies: within and across buckets, with the source's headers or new ones, of versions, and onto itself."""
+"""CopyObject: copies within and across buckets, replaced headers, versions, and copying an object onto itself."""
 
 import pytest
 from conftest import MIB, body, fresh_name, headers, refused, status

@@ -1,6 +1,6 @@
-"""Runs the commands in docs/ as a reader would: all blocks of all pages in order, in one shell.
+"""Runs the commands in docs/ as a reader would. Each test runs the blocks of its pages in order, in one shell.
 
-A code block is run if it starts with ```sh or ```python. Further words on that line change this:
+A code block is run if it starts with ```sh or ```python. These marks on the same line change how it is run:
 
 - `no-test`: not run, because it needs another machine or root;
 - `background`: one command, started and left running;
@@ -62,7 +62,7 @@ def script(pages, port_base, path):
 
 
 def follow(pages, tmp_path):
-    """Runs the pages in an empty home directory and returns what they printed."""
+    """Runs the code blocks of the pages in an empty home directory and returns what they printed."""
     program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
     port_base, home, tools = free_ports(), tmp_path / "home", tmp_path / "bin"
     home.mkdir()

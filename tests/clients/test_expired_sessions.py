@@ -1,7 +1,7 @@
 """Expiry of temporary credentials, tested with a node whose clock is ahead.
 
-The clock offset is below the skew that signatures tolerate, and slightly below the shortest lifetime of a session.
-So the token expires within seconds, while other requests of the client are still accepted.
+The node's clock is moved ahead by slightly less than the shortest lifetime of a session, so a token expires within
+seconds. The offset is within the clock skew that signatures tolerate, so the client's other requests still succeed.
 """
 
 import json
@@ -116,7 +116,7 @@ def test_a_session_ends_with_its_time(node):
         while time.monotonic() < deadline:
             session.get_object(Bucket=name, Key="k")
             time.sleep(0.1)
-    # Expiration is given in whole seconds.
+    # The token must not expire early: by the node's clock, its `Expiration` (in whole seconds) has passed.
     assert time.time() + AHEAD_S >= given["Expiration"].timestamp()
     with refused(400, "ExpiredToken"):
         session.put_object(Bucket=name, Key="k", Body=b"y")

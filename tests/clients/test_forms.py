@@ -17,7 +17,7 @@ TAGS = "<Tagging><TagSet><Tag><Key>colour</Key><Value>blue</Value></Tag></TagSet
 
 
 class Form:
-    """A form signed by ann for her own bucket."""
+    """Signs a form for `bucket` with the keys of the client `s3`, and posts it."""
 
     def __init__(self, s3, bucket):
         self.s3, self.bucket = s3, bucket
@@ -259,7 +259,7 @@ def test_invalid_signatures_are_refused(form, after, expected):
 
 
 def signed_by_hand(s3, bucket, policy):
-    """A form whose policy is an arbitrary text."""
+    """Posts a form with arbitrary text as its policy. boto3 signs only policies that it generates itself."""
     import botocore.auth
     import botocore.awsrequest
     import botocore.credentials

@@ -1,4 +1,4 @@
-"""Virtual-hosted-style requests: the host contains the bucket name. `dev` accepts subdomains of localhost."""
+"""Virtual-hosted-style requests: the host contains the bucket name. `meridian dev` accepts subdomains of localhost."""
 
 import socket
 import subprocess
@@ -14,7 +14,7 @@ from conftest import KEYS, body, fresh_name, refused, status
 
 @pytest.fixture(scope="module", autouse=True)
 def localhost_has_subdomains():
-    """Resolves subdomains of localhost, as browsers and systemd do (RFC 6761); other resolvers do not."""
+    """Resolves subdomains of localhost to 127.0.0.1 (RFC 6761), because the system's resolver may not do so."""
     resolve = socket.getaddrinfo
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
@@ -93,7 +93,7 @@ def test_forms_with_the_bucket_in_the_host_name(virtual, bucket, s3):
 
 
 def test_tags_by_s3_control(cluster, s3, bucket):
-    """Terraform reads and writes bucket tags by this API, with the account in the host name."""
+    """Terraform reads and writes bucket tags through the S3 Control API, which has the account in the host name."""
     endpoint = cluster.datacenters["dc-a"]["s3"].replace("127.0.0.1", "localhost")
     control = boto3.client(
         "s3control",

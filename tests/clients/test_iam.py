@@ -475,7 +475,7 @@ def test_no_policy_of_an_account_reaches_its_root_or_its_administrators(cluster)
                 getattr(clerk, call)(**name, **fields)
     with refused(409, "EntityAlreadyExists"):
         clerk.create_user(UserName=root)
-    # The root user and administrators can access their own entries, and the clerk its own.
+    # The root user, the administrator and the clerk can each still list their own access keys.
     assert administrator.list_access_keys(UserName=root)["AccessKeyMetadata"][0]["AccessKeyId"] == keys[root][0]
     assert (
         client_of(cluster, "iam", keys[helper]).list_access_keys()["AccessKeyMetadata"][0]["AccessKeyId"]
@@ -496,7 +496,8 @@ def test_a_session_cannot_renew_itself(cluster, iam, user, bucket):
     iam.put_user_policy(UserName=name, PolicyName="all", PolicyDocument=policy("*"))
     given = client_of(cluster, "sts", keys).get_session_token()["Credentials"]
     assert status(session_client(cluster, "s3", given).list_objects_v2(Bucket=bucket)) == 200
-    # As in AWS, such a session may call AssumeRole and GetCallerIdentity of STS, and nothing of IAM.
+    # As in AWS, a session from GetSessionToken may call only AssumeRole and GetCallerIdentity in STS. It may not call
+    # IAM.
     sts, own_iam = session_client(cluster, "sts", given), session_client(cluster, "iam", given)
     assert sts.get_caller_identity()["Arn"].endswith(f":user/{name}")
     with refused(403, "AccessDenied"):
@@ -504,7 +505,8 @@ def test_a_session_cannot_renew_itself(cluster, iam, user, bucket):
     for call in (own_iam.create_access_key, own_iam.list_access_keys, own_iam.list_users):
         with refused(403, "InvalidClientTokenId"):
             call()
-    # A role session has the permissions of the role's policies, and can't request a session token either.
+    # A role session has the permissions of the role's policies, so it may call IAM. It still can't call
+    # GetSessionToken.
     taken = sts.assume_role(RoleArn=role_of(iam, name)["Arn"], RoleSessionName="session")["Credentials"]
     assert session_client(cluster, "iam", taken).list_users()["Users"]
     with refused(403, "AccessDenied"):
@@ -656,7 +658,7 @@ def test_a_misspelt_action_is_refused_with_a_suggestion(s3, iam, user, bucket):
 
 
 def test_expensive_policies_of_one_client_do_not_delay_others(cluster, s3, bucket):
-    """An algorithm that backtracks to the last `*` needs ten million steps for each key with these patterns."""
+    """The patterns are a worst case: a matcher that backtracks to the last `*` needs ten million steps per key."""
     patterns = [f"arn:aws:s3:::{bucket}/*{'a' * 500}{letter}{'a' * 480}*" for letter in "bcdefghijklmnopqr"]
     statement = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": patterns}
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))

@@ -34,7 +34,7 @@ OBJECTS = 50_000 if os.environ.get("FULL") == "1" else 300
 
 def program(name):
     found = shutil.which(name)
-    # Midnight Commander has the same name as MinIO's client.
+    # Midnight Commander is also called `mc`, so check that the program is MinIO's client.
     if found and (
         name != "mc" or "minio" in subprocess.run([found, "--version"], capture_output=True, text=True).stdout.lower()
     ):
@@ -52,7 +52,7 @@ def program(name):
 
 
 class Store:
-    """A store in a process of its own."""
+    """Another S3 store, the source of an import, running as a child process."""
 
     def __init__(self, words, endpoint, directory, keys=KEYS, env=None):
         self.endpoint, self.keys = endpoint, keys
@@ -129,12 +129,12 @@ def client_of(cluster, keys, datacenter="dc-a"):
 
 
 def date(one):
-    """Meridian lists times in whole seconds, as AWS does."""
+    """The modification time without microseconds, because Meridian lists times in whole seconds, as AWS does."""
     return one["LastModified"].replace(microsecond=0)
 
 
 def all_versions(client, bucket):
-    """Versions and delete markers: key, id, time, ETag and size, in the order of each key."""
+    """The key, version id, time, ETag and size of every version and delete marker, sorted for comparison."""
     found = []
     for page in client.get_paginator("list_object_versions").paginate(Bucket=bucket):
         for kind in ("Versions", "DeleteMarkers"):
@@ -170,14 +170,17 @@ def put_all(client, bucket, objects):
 
 
 def assert_moved(client, bucket, listed, objects, written):
-    """Compares a bucket with its listing at the old store, with the `objects` of `put_all`, and with what clients wrote."""
+    """Checks the contents of an imported bucket.
+
+    `listed` is its listing at the source. `objects` was stored by `put_all`, and `written` by clients during the move.
+    """
     here = all_objects(client, bucket)
     assert set(here) == set(listed) | set(written)
     assert not [key for key in listed if key not in written and here[key] != listed[key]], "date, ETag or size differs"
     links = {
         key: client.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}) for key in objects | written
     }
-    # Without boto3, which would take most of the time.
+    # Read with http.client, because the overhead of boto3 would dominate the run time.
     with contextlib.closing(
         http.client.HTTPConnection(urlsplit(client.meta.endpoint_url).netloc, timeout=60)
     ) as connection:
@@ -192,7 +195,7 @@ def assert_moved(client, bucket, listed, objects, written):
 
 
 class Clients:
-    """Eight clients that read `objects` and write keys of their own all the time."""
+    """Eight clients that continuously read `objects` and write their own keys."""
 
     def __init__(self, s3, bucket, objects):
         self.s3, self.bucket, self.objects = s3, bucket, [item for item in objects.items() if len(item[1]) < MIB]
@@ -215,7 +218,7 @@ class Clients:
             self.used[worker] = s3
 
     def switch(self, s3):
-        """Returns when every client has used this store."""
+        """Points the clients at the store `s3`, and waits until each has used it."""
         self.s3, self.used = s3, [None] * 8
         while any(used is not s3 for used in self.used) and not self.failures:
             time.sleep(0.05)
@@ -223,7 +226,7 @@ class Clients:
 
 @contextlib.contextmanager
 def working_clients(s3, bucket, objects):
-    """No request may fail. The clients go on for one more round after the block."""
+    """Runs `Clients` during the `with` block and for one more round after it. Fails if any request failed."""
     clients = Clients(s3, bucket, objects)
     [thread.start() for thread in clients.threads]
     try:
@@ -420,7 +423,7 @@ def test_an_import_is_nearly_as_fast_as_rclone(cluster, minio):
 
 
 def move(cluster, store, bucket):
-    """Imports a bucket without versions while clients switch, and compares every object."""
+    """Imports a bucket without versions while clients switch to Meridian, and compares every object."""
     source = store.client()
     objects = {f"d/{number:05}": f"{number}".encode() * 50 for number in range(OBJECTS)}
     objects["sp ace+ü%41"], objects["large"] = b"x", os.urandom(20 * MIB)
@@ -445,7 +448,7 @@ def move(cluster, store, bucket):
     with working_clients(source, bucket, objects) as clients:
         start(cluster, store, name, bucket)
         admin = client_of(cluster, cluster.admin)
-        assert admin.get_object(Bucket=bucket, Key="large")["Body"].read() == objects["large"], "read during the import"
+        assert admin.get_object(Bucket=bucket, Key="large")["Body"].read() == objects["large"], "wrong bytes mid-import"
         clients.switch(admin)
         wait_for(cluster, name, "following")
         listed = all_objects(source, bucket)

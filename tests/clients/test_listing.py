@@ -151,7 +151,8 @@ class TestV1:
         name = filled(*KEYS)
         first = s3.list_objects(Bucket=name, MaxKeys=2)
         assert keys(first) == ["asdf", "boo/bar"] and first["IsTruncated"]
-        assert "NextMarker" not in first  # returned only with a delimiter
+        # S3 returns NextMarker only if the request has a delimiter.
+        assert "NextMarker" not in first
         second = s3.list_objects(Bucket=name, MaxKeys=2, Marker="boo/bar")
         assert keys(second) == ["boo/baz/xyzzy", "cquux/bla"]
 

@@ -84,7 +84,8 @@ class TestRetention:
         assert (head["ObjectLockMode"], head["ObjectLockRetainUntilDate"]) == (mode, until)
         with refused(403, "AccessDenied"):
             s3.delete_object(Bucket=locked, Key="k", VersionId=version)
-        marker = s3.delete_object(Bucket=locked, Key="k")  # only hides it
+        # A delete without a version id is allowed, because it only adds a delete marker.
+        marker = s3.delete_object(Bucket=locked, Key="k")
         assert marker["DeleteMarker"] is True
         assert body(s3.get_object(Bucket=locked, Key="k", VersionId=version)) == b"x"
         assert status(s3.delete_object(Bucket=locked, Key="k", VersionId=marker["VersionId"])) == 204
@@ -157,7 +158,8 @@ class TestRetention:
         assert status(s3.delete_object(Bucket=locked, Key="k", VersionId=second)) == 204
 
     def test_retention_ends(self, s3, locked):
-        until = later(seconds=5)  # long enough for the refused requests on a busy machine
+        # Five seconds are enough to send the first delete before the retention ends, even on a busy machine.
+        until = later(seconds=5)
         version = put(s3, locked, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=until)
         with refused(403, "AccessDenied"):
             s3.delete_object(Bucket=locked, Key="k", VersionId=version)

@@ -1,6 +1,6 @@
 """The alert rules and the dashboard of docs/monitoring, checked with promtool and with the metrics of a real cluster.
 
-Prometheus itself is not started, because the rules wait for minutes. Instead, the metrics of a moment are recorded and
+Prometheus itself is not started, because alerts take minutes to fire. Instead, one scrape is recorded and
 given to `promtool test rules`, as if the cluster had stayed in that state for an hour.
 """
 
@@ -84,7 +84,10 @@ class Separate:
             return None
 
     def cli(self, *words):
-        """Repeats the command until it succeeds: a new cluster does not know the release of all datacenters yet."""
+        """Runs a `meridian` command, with retries.
+
+        A new cluster refuses some commands until it knows which release every datacenter runs.
+        """
         line = [self.program, *words, "--ready-file", str(self.directory / "ready.json")]
         self.wait(
             " ".join(words) + " succeeds",
@@ -100,7 +103,7 @@ class Separate:
             series[f"up{{{target}}}"] = "0" if text is None else "1"
             for metric, labels, value in SAMPLE.findall(text or ""):
                 series[f"{metric}{{{target}{',' + labels if labels else ''}}}"] = value
-        # How full the disk of this machine is has nothing to do with the test.
+        # Report the shared disk of this machine as empty, so that its real usage can't raise a disk alert.
         shared = [f'meridian_disk_size_bytes{{datacenter="{name}"' for name in DATACENTERS if name not in self.disks]
         sizes = {name: value for name, value in series.items() if name.startswith(tuple(shared))}
         series.update({name.replace("_size_", "_free_"): value for name, value in sizes.items()})
@@ -108,7 +111,7 @@ class Separate:
 
     @contextlib.contextmanager
     def cut(self, name):
-        """Closes the links between a datacenter and the others. All nodes keep running. Yields the metrics of the cut."""
+        """Disconnects a datacenter with `meridian drill`; all nodes keep running. Yields a scrape taken meanwhile."""
         self.cli("replication", "status")  # a drill begins only when all links work
         words = ["drill", "--lose", name, "--for", "10m", "--force", "--dir", self.directory]
         line = [self.program, *map(str, words), "--ready-file", str(self.directory / "ready.json")]
@@ -120,7 +123,10 @@ class Separate:
             drill.wait(READY_DEADLINE_S)
 
     def scrape_with_links_down(self, count):
-        """The first scrape in which `count` links are down. Later scrapes may differ while a relay is tried."""
+        """Returns the first scrape in which exactly `count` links are down.
+
+        The number may change again later, while the datacenters try to relay through a third one.
+        """
         series = {}
 
         def has_count():
@@ -166,7 +172,7 @@ def healthy(separate):
         seen.update(separate.scrape())
         names = {series.partition("{")[0] for series in seen}
         links = [value for series, value in seen.items() if series.startswith("meridian_replication_link_up")]
-        # These are left out until their values are known.
+        # A node omits these metrics until it knows their values, so wait for them.
         late = {"bucket_quota_bytes", "clock_offset_seconds", "replication_durable_lag_seconds"}
         return links == ["1"] * 6 and {f"meridian_{name}" for name in late} <= names
 
@@ -175,7 +181,7 @@ def healthy(separate):
 
 
 def evaluate(tmp_path, series, expressions):
-    """Tests expressions against series that stay as they are for an hour. `expressions`: query and expected samples."""
+    """Checks each (query, expected samples) pair of `expressions` against series that stay constant for an hour."""
     test = {
         "input_series": [{"series": name, "values": f"{value}+0x60"} for name, value in series.items()],
         "interval": "1m",
@@ -184,7 +190,8 @@ def evaluate(tmp_path, series, expressions):
         ],
     }
     rules = {"rule_files": [str(MONITORING / "alerts.yml")], "evaluation_interval": "1m", "tests": [test]}
-    path = tmp_path / "recorded.json"  # JSON is YAML
+    # promtool expects YAML, and JSON is valid YAML.
+    path = tmp_path / "recorded.json"
     path.write_text(json.dumps(rules))
     promtool("test", "rules", path)
 
@@ -222,13 +229,16 @@ def test_every_metric_of_the_rules_and_the_dashboard_exists(healthy):
 
 
 def test_every_panel_shows_something(healthy, tmp_path):
-    """An empty result means that the query has wrong labels. No request has failed yet, so 5xx filters are widened."""
+    """Every query must return a series; an empty result means that it has wrong labels.
+
+    No request has failed yet, so filters for 5xx responses are changed to match any status.
+    """
     shown = [f"count({query}) > bool 0".replace('status=~"5.."', 'status=~"..."') for _, query in expressions()]
     evaluate(tmp_path, healthy, [(query, [{"labels": "{}", "value": 1}]) for query in shown])
 
 
 def assert_firing(tmp_path, series, expected):
-    """`expected` has the number of alerts of each name. Lag alerts are ignored: they depend on the machine's speed."""
+    """Checks the number of firing alerts per name. Ignores lag alerts, which depend on the machine's speed."""
     samples = [{"labels": f'{{alertname="{name}"}}', "value": count} for name, count in expected.items()]
     firing = (
         'count by (alertname) (ALERTS{alertstate="firing",alertname!~"MeridianReplicationBehind|MeridianWritesAtRisk"})'

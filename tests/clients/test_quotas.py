@@ -84,7 +84,8 @@ def test_a_bucket_quota_of_bytes(cluster, s3, bucket):
         s3.put_object(Bucket=bucket, Key="b", Body=b"x" * 600)
     message = caught.value.response["Error"]["Message"]
     assert f"bucket {bucket} stores 600 B of at most 1.0 KiB" in message and "delete" in message
-    s3.put_object(Bucket=bucket, Key="a", Body=b"x" * 500)  # adds nothing
+    # This overwrite fits the quota, because it is smaller than the object that it replaces.
+    s3.put_object(Bucket=bucket, Key="a", Body=b"x" * 500)
     s3.put_object(Bucket=bucket, Key="b", Body=b"x" * 500)
     with refused(403, "QuotaExceeded"):
         s3.copy_object(Bucket=bucket, Key="c", CopySource=f"{bucket}/a")

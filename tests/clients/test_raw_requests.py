@@ -234,7 +234,8 @@ def test_unsupported_methods_of_subresources_are_refused(raw, bucket, key, name)
         if letter not in METHODS[key][name]:
             answer = raw(method, f"/{bucket}{key}?{name}", body=b"<a/>" if method in ("PUT", "POST") else b"")
             if (key, name, method) == ("/k", "uploads", "GET"):
-                assert (answer.status, answer.code) == (400, "InvalidRequest")  # as in S3
+                # AWS S3 also answers this case with 400 instead of 405.
+                assert (answer.status, answer.code) == (400, "InvalidRequest")
                 continue
             assert (answer.status, answer.code) == (405, "MethodNotAllowed"), (method, answer.body)
             assert method not in answer.headers["allow"]

@@ -1,4 +1,4 @@
-"""RenameObject: in the datacenter that wrote the object, in another one, with conditions and permissions."""
+"""RenameObject: conditions, permissions, and renames inside and outside the datacenter that wrote the object."""
 
 import json
 from urllib.parse import quote
@@ -74,7 +74,7 @@ def test_headers_that_a_policy_may_require_are_not_ignored(s3, raw, bucket, name
     moved = raw(
         "PUT", f"/{bucket}/new", headers={"x-amz-copy-source": f"{bucket}/old", "x-meridian-move": "true", name: value}
     )
-    assert moved.status == 200 and keys(s3, bucket) == ["new", "old"], "with this header, a move must become a copy"
+    assert moved.status == 200 and keys(s3, bucket) == ["new", "old"], "the move did not fall back to a copy"
 
 
 def test_a_rename_needs_the_permissions_to_read_delete_and_write(s3, bob, bucket):

@@ -262,7 +262,8 @@ def test_repeated_metadata_becomes_a_list(s3, bucket, cluster):
 
     url = cluster.datacenters["dc-a"]["s3"] + f"/{bucket}/k"
     request = botocore.awsrequest.AWSRequest("PUT", url, headers={"x-amz-meta-a": "1"}, data=b"x")
-    request.headers["x-amz-meta-a"] = "2"  # a second value for the same name
+    # Assigning to these headers adds a second value instead of replacing the first.
+    request.headers["x-amz-meta-a"] = "2"
     botocore.auth.S3SigV4Auth(botocore.credentials.Credentials(*KEYS["ann"]), "s3", "dc-a").add_auth(request)
     parsed = urllib.parse.urlsplit(url)
     connection = http.client.HTTPConnection(parsed.hostname, parsed.port, timeout=30)

@@ -186,7 +186,8 @@ class TestPresigned:
     def test_conditions_in_the_query_apply(self, raw, s3, bucket):
         etag = s3.put_object(Bucket=bucket, Key="k", Body=b"first")["ETag"]
         for condition in ("If-None-Match=*", "if-none-match=%2A", "If-Match=%22other%22"):
-            for own in ({}, {"If-None-Match": '"other"'}, {"If-Match": etag}):  # not covered by the signature
+            # The headers in `own` are added after signing, so they must not override the signed condition.
+            for own in ({}, {"If-None-Match": '"other"'}, {"If-Match": etag}):
                 answer = raw("PUT", f"/{bucket}/k?{condition}", body=b"second", presign=60, after=own)
                 assert answer.status in (400, 412, 501), (condition, own, answer.body)
                 assert body(s3.get_object(Bucket=bucket, Key="k")) == b"first", (condition, own)
@@ -319,7 +320,7 @@ def test_a_signature_may_use_the_date_header(raw, thing):
 
 
 class TestVersion2:
-    """Signature Version 2. boto3 uses it for presigned URLs in the oldest AWS regions, and on demand for requests."""
+    """Signature Version 2. boto3 uses it for presigned URLs in the oldest AWS regions, and otherwise if configured."""
 
     @pytest.fixture(scope="class")
     def client(self, cluster):

@@ -1,4 +1,4 @@
-"""Bodies in signed chunks, as the SDKs for Java, Go and others send them. Built by hand, as boto3 can't send them."""
+"""Bodies in signed chunks, as the SDKs for Java, Go and others send them. boto3 can't, so they are built here."""
 
 import base64
 import binascii
@@ -101,9 +101,11 @@ def test_an_empty_stream(raw, s3, bucket):
 @pytest.mark.parametrize(
     "change, statuses",
     [
-        (lambda document: document.replace(b"tail", b"TAIL"), (403,)),  # bytes of a chunk
+        # Change the data of one chunk.
+        (lambda document: document.replace(b"tail", b"TAIL"), (403,)),
         (lambda document: document.replace(b"chunk-signature=", b"chunk-signature=0", 1), (400, 403)),
-        (lambda document: document[: len(document) // 2], (400, 403)),  # truncated
+        # Truncate the stream.
+        (lambda document: document[: len(document) // 2], (400, 403)),
         (lambda document: document.replace(b"4;chunk", b"5;chunk"), (400, 403)),
         (lambda document: b"nonsense", (400, 403)),
     ],
@@ -162,10 +164,11 @@ def over_http2(raw):
             "@-",
             raw.endpoint(datacenter) + path,
         ]
+        # An empty value keeps curl from adding its own Content-Type.
         named = {
             "content-type": "",
             **{name.lower(): value for name, value in headers.items()},
-        }  # curl would add its own
+        }
         for name, value in named.items():
             words += ["-H", f"{name}: {value}" if value else f"{name}:"]
         done = subprocess.run(words, input=content, capture_output=True, timeout=60)

@@ -1,4 +1,4 @@
-"""Signed requests with an added, removed, repeated or changed `x-amz-*` header are refused and have no effect.
+"""A request must be refused, without any effect, if its `x-amz-*` headers were tampered with after signing.
 
 All forms of signatures are tested. The seed is printed; `TAMPER_SEED=N` repeats a run.
 """
@@ -166,7 +166,8 @@ def test_a_changed_request_is_refused(raw, s3, nobody, bucket, form):
     for _ in range(ROUNDS):
         method, path, headers, content = choice(OPERATIONS)
         if "url" in form and content and method == "POST":
-            continue  # it needs a Content-MD5 header, so it is not tested with presigned URLs
+            # DeleteObjects needs a Content-MD5 header, so it is not tested with presigned URLs.
+            continue
         headers = {name: value.format(bucket=bucket) for name, value in headers.items()}
         if path == "?delete":
             import base64

@@ -110,7 +110,7 @@ class TestAws:
 
 
 def five_gibibytes(cluster, address, path, copy):
-    """Multipart upload through dc-a, download through dc-b; the cluster needs less than 1 GiB of memory."""
+    """Uploads 5 GiB through dc-a and downloads it through dc-b. The cluster must use less than 1 GiB of memory."""
     digest, block = hashlib.sha256(), os.urandom(MIB)
     with open(path, "wb") as file:
         for number in range(5 * 1024):
@@ -266,7 +266,8 @@ class TestCurl:
         run(*curl, "-T", tmp_path / "file", url)
         run(*curl, "-o", tmp_path / "back", url)
         assert filecmp.cmp(tmp_path / "file", tmp_path / "back", shallow=False)
-        run(*curl, "-T", "-", url, sent="through a pipe" * 100_000)  # curl doesn't know the length
+        # Upload from a pipe, so that curl can't know the length in advance.
+        run(*curl, "-T", "-", url, sent="through a pipe" * 100_000)
         assert run(*curl, url).stdout == "through a pipe" * 100_000
         failed = run(*curl[:1], "-s", "-o", "/dev/null", "-w", "%{http_code}", url)
         assert failed.stdout == "403"

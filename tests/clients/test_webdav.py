@@ -83,7 +83,8 @@ def test_litmus(cluster, folder, tmp_path):
         pytest.skip("litmus is not installed")
     access_key, secret_key = KEYS["ann"]
     words = ["litmus", f"{rest_of(cluster)}/dav/{folder}/", access_key, secret_key]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=170, cwd=tmp_path)  # it writes logs there
+    # litmus writes logs into its working directory, so run it in a temporary one.
+    done = subprocess.run(words, capture_output=True, text=True, timeout=170, cwd=tmp_path)
     assert done.returncode == 0, done.stdout[-4000:]
 
 

@@ -40,11 +40,12 @@ pub struct ClusterOptions {
     pub partitions: u16,
     /// The cluster's default replica code; `None`: every datacenter has every byte.
     pub code: Option<&'static str>,
-    /// The binary that writes the cluster's files and runs its nodes, until `set_program`; `None`: the one under test.
+    /// The binary that creates the cluster and runs its nodes; `None`: the binary under test. `set_program` overrides
+    /// it for one process.
     pub program: Option<PathBuf>,
     /// The name of a process, and a command such as `strace` under which it runs. Only for `Shape::Nodes`.
     pub wrapper: Option<(String, Vec<String>)>,
-    /// Length of a day in lifecycle rules; for `Shape::Dev`.
+    /// The length of a day in lifecycle rules. Only for `Shape::Dev`.
     pub lifecycle_day_seconds: Option<u64>,
     /// Whether clients use TLS, with the cluster's own CA.
     pub tls: bool,
@@ -89,7 +90,8 @@ struct Process {
     /// The name of the datacenter if it has one node, otherwise the name of the node. "dev" for `Shape::Dev`.
     name: String,
     child: Option<Child>,
-    /// Whether the child is a wrapper, which starts the node as its own child or replaces itself with it.
+    /// Whether `child` is a wrapper command such as `strace`. A wrapper starts the node as its child, or replaces
+    /// itself with the node.
     wrapped: bool,
 }
 
@@ -113,11 +115,13 @@ impl Process {
     fn signal(&self, signal: Signal) -> Result<()> {
         let Some(pid) = self.pid() else { return Ok(()) };
         let pid = Pid::from_raw(i32::try_from(pid)?).context("a process id is above 0")?;
-        let _ = kill_process(pid, signal); // it may have ended by itself
+        // Ignore errors: the process may have exited already.
+        let _ = kill_process(pid, signal);
         Ok(())
     }
 
-    /// Whether it was started and has ended without a signal from the test.
+    /// Whether the process has exited by itself. It is then a zombie (state `Z`), because nothing has waited for it
+    /// yet.
     fn has_ended(&self) -> bool {
         let Some(child) = &self.child else { return false };
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap_or_default();
@@ -209,7 +213,7 @@ impl Cluster {
             .output()?;
         check(&output)?;
         self.read_ready_file()?;
-        // These nodes have no load balancer that needs advance notice of a shutdown.
+        // A stopping node normally waits so that load balancers notice. Tests have none, so turn this delay off.
         self.nodes().iter().try_for_each(|node| set_timing(self, node, "stop_notice_ms", 0))
     }
 
@@ -221,7 +225,7 @@ impl Cluster {
     /// Starts every process and waits until every datacenter is ready.
     ///
     /// # Errors
-    /// One of them is not ready in time; the error contains its log.
+    /// A process is not ready in time. The error contains the end of its log.
     pub async fn run(&mut self) -> Result<()> {
         let names = match self.options.shape {
             Shape::Dev => vec!["dev".to_owned()],
@@ -260,13 +264,14 @@ impl Cluster {
         nodes.map(|node| text(&node["name"])).collect()
     }
 
-    /// The directory of a node, or of a datacenter's first node: node.toml, data, log.
+    /// The directory of a node, or of a datacenter's first node. It contains node.toml, the data and the log.
     pub fn node_directory(&self, name: &str) -> PathBuf {
         let (datacenter, node) = self.entry(name);
         self.directory.join(datacenter).join(node["name"].as_str().expect("a node has a name"))
     }
 
-    /// The datacenter and the node with this name; the name of a datacenter selects its first node.
+    /// Looks up a node in the ready file, and returns its datacenter's name and its entry. The name of a datacenter
+    /// selects its first node.
     fn entry(&self, name: &str) -> (&str, &Value) {
         let entries = self.ready["datacenters"].as_array().expect("a ready file lists datacenters");
         let mut found = entries.iter().flat_map(|dc| {
@@ -363,12 +368,12 @@ impl Cluster {
         self.options.wrapper.as_ref().filter(|(wrapped, _)| wrapped == name).map(|(_, words)| words.as_slice())
     }
 
-    /// Sets the command that runs the process of a datacenter from its next `spawn` on.
+    /// Sets the wrapper command for one process (see `ClusterOptions::wrapper`). Takes effect at the next `spawn`.
     pub fn set_wrapper(&mut self, wrapper: Option<(String, Vec<String>)>) {
         self.options.wrapper = wrapper;
     }
 
-    /// Sets the binary that runs a process from its next `spawn` on.
+    /// Sets the binary of one process. Takes effect at the next `spawn`.
     pub fn set_program(&mut self, name: &str, program: PathBuf) {
         self.programs.insert(name.to_owned(), program);
     }
@@ -425,7 +430,7 @@ impl Cluster {
         self.end(name, Signal::TERM)
     }
 
-    /// Sends SIGSTOP: its ports still accept connections, but there are no responses.
+    /// Sends SIGSTOP. The node's ports still accept connections, but the node does not respond.
     pub fn freeze(&self, name: &str) -> Result<()> {
         self.running(name)?.signal(Signal::STOP)
     }

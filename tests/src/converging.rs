@@ -15,8 +15,8 @@ use crate::traffic::{Journal, Traffic};
 
 /// The datacenters of a cluster of three.
 pub const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
-/// Within this time a broken link is detected and shown: the timeout of a long poll is 15 s, and that of a status
-/// request 5 s.
+/// Maximum time until the status shows a broken link. It covers the timeout of a long poll (15 s) and of a status
+/// request (5 s).
 pub const NOTICE_DEADLINE: Duration = Duration::from_secs(30);
 /// Maximum time from healing a link until everything is fully replicated. It covers retry pauses of at most 5 s, and
 /// the timeout of a request that was pending when the link healed.
@@ -26,17 +26,18 @@ const WAIT_TIMEOUT: &str = "5s";
 /// Interval between two polls.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Waits until everything that these origins had acknowledged has reached the destinations.
+/// Waits until every write that `origins` have acknowledged has reached `destinations`, and returns how long that took.
+/// `asked` is the datacenter that runs the wait.
 ///
 /// # Errors
-/// It has not arrived within `CONVERGE_DEADLINE`.
+/// The writes did not arrive within `CONVERGE_DEADLINE`.
 pub async fn replicate(cluster: &Cluster, asked: &str, origins: &[&str], destinations: &[&str]) -> Result<Duration> {
     let (origins, destinations) = (origins.join(","), destinations.join(","));
     let words = ["replication", "wait", "--until", "now", "--from", &origins, "--in", &destinations];
     let words = [&words[..], &["--timeout", WAIT_TIMEOUT]].concat();
     let began = Instant::now();
     loop {
-        // A link that was just healed may still be known as broken: the wait then fails, and is repeated.
+        // The command fails while a link that was just healed is still marked as down, so retry it.
         let output = command_at(cluster, asked, &words).await?;
         if output.status.success() {
             return Ok(began.elapsed());
@@ -51,17 +52,17 @@ pub async fn replicate(cluster: &Cluster, asked: &str, origins: &[&str], destina
 /// Waits until `more` further requests were served, or a client has found a fault.
 ///
 /// # Errors
-/// The traffic does not get that far in time.
+/// The requests were not served within `NOTICE_DEADLINE`.
 pub async fn served(traffic: &Traffic, journal: &Journal, more: u64) -> Result<()> {
     let target = journal.responded() + more;
     let served = async || traffic.has_failed() || journal.responded() >= target;
     wait_until(&format!("{more} responses"), NOTICE_DEADLINE, served).await
 }
 
-/// Requests the status of a datacenter until it shows what is expected, or a client has found a fault.
+/// Polls the status of the datacenter `asked` until `expected` returns true, or a client has found a fault.
 ///
 /// # Errors
-/// The status never shows it. The error contains the last status.
+/// `expected` was not true within `NOTICE_DEADLINE`. The error contains the last status.
 pub async fn shown(
     cluster: &Cluster,
     asked: &str,
@@ -92,11 +93,11 @@ pub fn is_relayed(screen: &ReplicationScreen, from: &str, to: &str) -> Result<bo
     Ok(screen.lag(from, to)?.state == "relayed")
 }
 
-/// Waits until everything is fully replicated. Then checks that all datacenters list and contain the same, that each
-/// key has the value of its last writer, and that every datacenter reports a status without problems.
+/// Waits until everything is fully replicated. Then checks that all datacenters have the same listing and content, that
+/// each key has the value of its last writer, and that every datacenter reports a healthy status.
 ///
 /// # Errors
-/// The differences, with the keys.
+/// A check failed. The error names the keys that differ.
 pub async fn converge(cluster: &Cluster, bucket: &'static str, journal: &Journal) -> Result<()> {
     let replicated = journal.ledger.now();
     let waited = replicate(cluster, "dc-b", &ALL, &ALL).await?;
@@ -125,7 +126,7 @@ pub async fn converge(cluster: &Cluster, bucket: &'static str, journal: &Journal
 /// Waits until every datacenter reports a healthy status; returns their reports.
 ///
 /// # Errors
-/// One of them never does; the error contains its last status.
+/// A datacenter did not become healthy in time. The error contains its last status.
 pub async fn contented(cluster: &Cluster) -> Result<Vec<ReplicationScreen>> {
     let mut screens = Vec::new();
     for asked in cluster.datacenters() {

@@ -1,4 +1,4 @@
-//! `meridian dc forget`, as an operator runs it after a loss.
+//! Runs `meridian dc forget`, as an operator does after a datacenter was destroyed.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,9 @@ use crate::{Cluster, command_at};
 /// How long the command and its repetitions may take on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Runs `dc forget` at `asked` for the lost datacenters, and returns its output for the last one. The command is
-/// retried while it refuses because a lost datacenter still counts as reachable. The lists of lost writes are
-/// `NAME-lost.jsonl` in the directory of the cluster.
+/// Runs `dc forget` in the datacenter `asked`, and returns its JSON output for the last of the `lost` datacenters. The
+/// command refuses while a lost datacenter still counts as reachable, so it is retried. It writes the lists of lost
+/// writes to `NAME-lost.jsonl` in the cluster's directory.
 ///
 /// # Errors
 /// The command fails for another reason, or does not end.

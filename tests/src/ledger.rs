@@ -1,13 +1,12 @@
 //! Records what clients know of their mutations, and derives which values a reader may find.
 //!
-//! Each key is a register. Its mutations are intervals of a logical clock, from the request to the response. A mutation
-//! with an unknown outcome may take effect at any moment until `settle` declares that none is running any more. A value
-//! that a reader finds is *too old* if a later mutation was acknowledged and must be visible to that reader. Later
-//! means that it began after the value's own mutation had ended, in the same datacenter. Inside a datacenter, this is
-//! linearizability. Between datacenters the check is weaker: the order of writes in different datacenters is not
-//! checked here.
+//! Each key is modelled as a register. A mutation lasts from its request to its response, measured on a logical clock.
+//! A mutation with an unknown outcome may take effect at any moment until `settle` is called. Mutation B is *later*
+//! than mutation A if both were sent to the same datacenter, and B began after A had ended. A value that a reader finds
+//! is *too old* if a later mutation was acknowledged and must be visible to that reader. Inside a datacenter, this is
+//! linearizability. The order of writes in different datacenters is not checked here.
 //!
-//! It does no I/O and is independent of the protocol.
+//! The ledger does no I/O and is independent of the protocol.
 //!
 //! Invariants: a mutation is recorded before its request is sent; a value that a reader has seen counts as
 //! acknowledged.
@@ -44,8 +43,8 @@ pub struct Reader<'a> {
     pub datacenter: &'a str,
     /// When the read was sent.
     pub began: Moment,
-    /// The test has waited until everything acknowledged before this moment in the other datacenters was replicated
-    /// here.
+    /// Every write that another datacenter acknowledged before this moment is known to have arrived here, because the
+    /// test has waited for its replication.
     pub replicated: Moment,
 }
 
@@ -79,7 +78,7 @@ struct State {
     reads: BTreeMap<String, Vec<Read>>,
 }
 
-/// See the module.
+/// The history of all mutations and reads of a test, by key. All clients share one ledger.
 #[derive(Debug, Default)]
 pub struct Ledger {
     state: Mutex<State>,
@@ -162,8 +161,8 @@ impl Ledger {
         })
     }
 
-    /// Checks the whole history of each key that was mutated and read in only one datacenter against a register (C1);
-    /// returns the number of these keys.
+    /// Checks that the history of each key is linearizable (checker C1). Considers only keys that were mutated in
+    /// `datacenter` alone, and only the reads in `datacenter`. Returns the number of keys that were checked.
     ///
     /// # Errors
     /// The first key whose history has no valid order.

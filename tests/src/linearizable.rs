@@ -1,5 +1,6 @@
-//! Checker C1: tests whether the history of one key has an order that is consistent with what every client observed
-//! (Herlihy and Wing 1990), with the search of Wing and Gong (1993) and the cached states of Lowe (2017).
+//! The linearizability checker (C1). It tests whether the operations on one key have an order that is consistent with
+//! what every client observed (Herlihy and Wing 1990). It uses the search of Wing and Gong (1993), and caches states
+//! like Lowe (2017).
 //!
 //! The key is a register: a write sets it, a delete clears it, a read returns its value. Each operation takes effect at
 //! one moment between its start and its end. If its response was lost, it takes effect at any moment after its start,
@@ -26,7 +27,7 @@ pub enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operation {
     pub begun: u64,
-    /// `None` if it is unknown whether it happened.
+    /// `None` if the response was lost, so that the outcome is unknown.
     pub ended: Option<u64>,
     pub action: Action,
 }
@@ -53,7 +54,8 @@ impl State {
 /// Finds an order for a history that starts with an empty register.
 ///
 /// # Errors
-/// The operations that have no valid order, or that the search grew too large.
+/// No valid order exists, or the search exceeded `STATES_MAX`. In the first case, the error lists the operations that
+/// could not be ordered.
 pub fn check_linearizable(history: &[Operation]) -> Result<(), String> {
     let mut operations = needed(history);
     operations.sort_by_key(|operation| operation.begun);
@@ -63,7 +65,7 @@ pub fn check_linearizable(history: &[Operation]) -> Result<(), String> {
     let (mut furthest, mut furthest_count) = (None, 0);
     while let Some(state) = states.pop() {
         let left: Vec<usize> = (0..operations.len()).filter(|index| !state.is_done(*index)).collect();
-        // The next operation is one that began before any remaining one had ended.
+        // An operation can be next only if it began before the earliest end of all remaining operations.
         let Some(limit) = left.iter().filter_map(|index| operations[*index].ended).min() else { return Ok(()) };
         let count = operations.len() - left.len();
         if furthest.is_none() || count > furthest_count {
@@ -151,8 +153,8 @@ mod tests {
         assert!(!holds(&[write(1, 2, 1), read(3, 4, None)]));
         assert!(!holds(&[write(1, 2, 1), write(3, 4, 2), read(5, 6, Some(1))]));
         assert!(!holds(&[write(1, 2, 1), delete(3, 4), read(5, 6, Some(1))]));
-        assert!(!holds(&[read(1, 2, Some(7))]), "never written");
-        assert!(!holds(&[read(1, 2, Some(1)), write(3, 4, 1)]), "read before it was written");
+        assert!(!holds(&[read(1, 2, Some(7))]), "accepted a value that was never written");
+        assert!(!holds(&[read(1, 2, Some(1)), write(3, 4, 1)]), "accepted a read of a future write");
     }
 
     #[test]

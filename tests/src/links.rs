@@ -1,8 +1,8 @@
 //! A cluster whose datacenters are connected by links that a test can cut, slow down and break.
 //!
-//! In each node's configuration, the addresses of nodes in other datacenters are replaced by those of proxies in the
-//! process of the test. Every ordered pair of datacenters has its own proxies, so that requests of each direction can
-//! be distinguished; a response uses the link of its request. Clients and the command line connect directly.
+//! In each node's configuration, the addresses of nodes in other datacenters are replaced by the addresses of proxies
+//! in the test process. Every ordered pair of datacenters has its own proxies, so a test can fail the requests of one
+//! direction only. A response travels on the link of its request. Clients and the command line connect directly.
 //!
 //! Invariants: all traffic between datacenters passes through a proxy, and no other traffic does.
 
@@ -15,7 +15,7 @@ use meridian_chaos::link_proxy::{Direction, Flow, LinkControl, LinkProxy};
 
 use crate::cluster::{Cluster, ClusterOptions};
 
-/// The addresses of a node that other nodes connect to.
+/// The fields of a node's configuration entry that hold the addresses to which other nodes connect.
 const CROSSING: [&str; 2] = ["grpc", "bulk"];
 
 /// A running cluster and the links between its datacenters.
@@ -105,7 +105,8 @@ impl LinkedCluster {
 pub struct NodeLinks(Vec<LinkProxy>);
 
 impl NodeLinks {
-    /// Replaces addresses in the configurations of a cluster that was created and does not run yet.
+    /// Routes the traffic between `node` and its peers through proxies. This edits the nodes' configurations, so call
+    /// it after `Cluster::create` and before `Cluster::run`.
     ///
     /// # Errors
     /// No port is available, or a configuration can't be changed.
@@ -165,7 +166,7 @@ pub fn set_timing(cluster: &Cluster, datacenter: &str, name: &str, value: i64) -
     set_number(cluster, datacenter, "timing", name, value)
 }
 
-/// Changes a number in a section of a node's configuration, which is read at its start.
+/// Changes a number in a section of a node's configuration. It takes effect at the next start.
 pub fn set_number(cluster: &Cluster, datacenter: &str, section: &str, name: &str, value: i64) -> Result<()> {
     let path = cluster.node_directory(datacenter).join("node.toml");
     let mut file = read_node_file(&path)?;

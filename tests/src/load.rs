@@ -1,4 +1,5 @@
-//! Clients that write, overwrite, delete, upload in parts and read concurrently, and record the outcomes in the ledger.
+//! Clients that write, overwrite, delete, upload in parts and read concurrently. They record the outcomes in a
+//! `Ledger`, which decides which values a read may return.
 //!
 //! Invariants: a healthy cluster accepts every request, so a 4xx is a fault of the cluster; after a crash, a client
 //! continues its multipart upload, which S3 guarantees to be possible; every value that is read is checked.
@@ -18,9 +19,9 @@ use crate::ledger::{Ledger, Moment, Outcome, Reader, Ticket};
 use crate::random::Random;
 use crate::s3::{HttpResponse, S3, object_path};
 
-/// Number of keys that only one client mutates.
+/// Number of private keys per client. No other client mutates them.
 const OWN_KEYS: u64 = 8;
-/// Number of keys that only one client mutates, by multipart uploads.
+/// Number of private keys that each client writes by multipart uploads.
 const UPLOAD_KEYS: u64 = 2;
 /// Number of keys that all clients of all datacenters mutate.
 const SHARED_KEYS: u64 = 12;
@@ -73,7 +74,7 @@ pub struct LoadClient {
     datacenter: String,
     number: u64,
     random: Random,
-    /// Whether parts have the minimum size that S3 requires of all but the last.
+    /// Whether an upload has two parts, the first of `PART_SIZE_MIN` bytes. Otherwise it has a single part.
     large_parts: bool,
     upload: Option<Upload>,
     trouble: Trouble,
@@ -118,7 +119,8 @@ impl LoadClient {
         let name = format!("client {} of {}", self.number, self.datacenter);
         while !stop.load(Ordering::Relaxed) {
             if let Step::ServerGone = self.step(ledger).await.with_context(|| name.clone())? {
-                tokio::time::sleep(GONE_PAUSE).await; // the server was killed, or has not started yet
+                // The server was killed or has not started yet. Pause to avoid a busy loop.
+                tokio::time::sleep(GONE_PAUSE).await;
             }
         }
         Ok(())
@@ -218,10 +220,13 @@ impl LoadClient {
                 && response.elements("CompleteMultipartUploadResult").is_empty()
                 && !response.text().contains("<CompleteMultipartUploadResult")
             {
-                response.status = StatusCode::INTERNAL_SERVER_ERROR; // S3 may report an error after a 200
+                // S3 may report an error in the body of a 200 response. Treat that like a 500.
+                response.status = StatusCode::INTERNAL_SERVER_ERROR;
             }
             if outcome_of(&response) != Outcome::Acknowledged {
-                self.upload = Some(upload); // retried later; a repeated Complete gets the original response
+                // Keep the upload and retry later. This is safe, because a repeated CompleteMultipartUpload gets the
+                // original response.
+                self.upload = Some(upload);
             }
             return self.end(ledger, Some(&ticket), &response);
         }
@@ -278,7 +283,7 @@ impl Load {
     /// Waits until `more` further mutations are acknowledged, or a client has found a fault, which `finish` returns.
     ///
     /// # Errors
-    /// The load does not get that far in time.
+    /// The mutations were not acknowledged within `PROGRESS_DEADLINE`.
     pub async fn acknowledged(&self, more: u64) -> Result<()> {
         let target = self.ledger.acknowledged() + more;
         self.until(&format!("{more} acknowledgements"), async || self.ledger.acknowledged() >= target).await

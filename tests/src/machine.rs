@@ -1,6 +1,6 @@
 //! Support for fault tests that need special privileges or tools, for example to cut a disk's power or to fail syncs.
 //!
-//! If the machine does not have one of them, the test does not fail: it prints what is missing, and ends.
+//! If a privilege or tool is missing on this machine, the test prints what is missing and passes without running.
 
 use std::fmt;
 use std::io::Write;
@@ -16,7 +16,8 @@ impl fmt::Display for Lacking {
     }
 }
 
-/// Reports on standard error that a test was skipped. The test runner would capture the output of `eprintln!`.
+/// Reports that a test was skipped. Writes to standard error directly, because the test runner would hide the output of
+/// `eprintln!`.
 pub fn skipped(test: &str, why: &Lacking) {
     let _ = writeln!(std::io::stderr(), "skipped: {test}: {why}");
 }

@@ -1,5 +1,6 @@
-//! Ordinary requests at a fixed rate. Each begins when it is due, independently of earlier ones. So a stalled server
-//! does not reduce its own load, and latencies are measured from the time when a request was due.
+//! An open-loop load: S3 requests at a fixed rate. Each request is sent when it is due, even if earlier ones are still
+//! pending, so a stalled server does not reduce its own load. Latencies are measured from the time when a request was
+//! due.
 
 use std::sync::Arc;
 use std::time::Duration;

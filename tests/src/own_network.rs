@@ -2,8 +2,8 @@
 //! lost, while clients can still reach both sides.
 //!
 //! The test runs itself again inside a network namespace (unshare). There it may set packet filters (iptables), which
-//! do not affect other processes and end with the namespace. The node to be partitioned runs under its own group id,
-//! which distinguishes its packets, because all nodes have the same address.
+//! do not affect other processes and end with the namespace. All nodes have the same IP address. So the node to be
+//! partitioned runs under its own Unix group id, and the filters recognise its packets by that id.
 //!
 //! Invariant: no filter is set outside of such a namespace.
 
@@ -43,13 +43,13 @@ pub fn in_own_network() -> Result<bool> {
         .env(INSIDE, "1")
         .stderr(Stdio::inherit())
         .output()?;
-    // A name that matches no test ends with success too.
+    // The test binary also succeeds if the name matches no test, so check that one test has passed.
     let output = String::from_utf8_lossy(&ran.stdout);
     ensure!(ran.status.success() && output.contains(" 1 passed"), "{test} failed in its network namespace:\n{output}");
     Ok(false)
 }
 
-/// Checks that this machine supports such a network.
+/// Checks that this machine supports network namespaces, packet filters by group id, and `setpriv`.
 fn check() -> Result<(), Lacking> {
     let rule = "iptables -w 5 -A OUTPUT -o lo -p tcp -m multiport --dports 1,2 -m owner --gid-owner";
     let tried = format!("ip link set lo up && {rule} {GROUP} -j DROP && setpriv --regid {GROUP} --clear-groups true");
@@ -61,7 +61,8 @@ pub fn parting_wrapper() -> Vec<String> {
     ["setpriv", "--regid", GROUP, "--clear-groups"].map(str::to_owned).into()
 }
 
-/// A node that runs under `parting_wrapper` in a datacenter with several nodes, and the other nodes.
+/// A network partition between one node and the other nodes of its datacenter. That node must run under
+/// `parting_wrapper`.
 pub struct Parting {
     /// The TCP and UDP ports for traffic between nodes: those of this node, and those of the others.
     own: Ports,
@@ -76,7 +77,7 @@ struct Ports {
 
 impl Parting {
     /// # Errors
-    /// Outside of such a namespace, or if the node's file can't be read.
+    /// The test does not run in its own network namespace, or the node's configuration can't be read.
     pub fn of(cluster: &Cluster, node: &str) -> Result<Self> {
         ensure!(std::env::var_os(INSIDE).is_some(), "packet filters must not be set outside the test's namespace");
         let path = cluster.node_directory(node).join("node.toml");

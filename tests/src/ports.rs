@@ -5,7 +5,8 @@ use std::net::{TcpListener, UdpSocket};
 
 use anyhow::{Result, bail};
 
-/// Below the ephemeral ports of Linux (32768 and up).
+/// The bounds of all ranges. They lie below the ephemeral ports of Linux (32768 and up), so that no outgoing connection
+/// can occupy a port.
 const FIRST: u16 = 10_000;
 const LAST: u16 = 32_000;
 /// Size of a range: 100 ports for each of three datacenters.
@@ -25,7 +26,7 @@ impl PortRange {
         std::fs::create_dir_all(&directory)?;
         for base in (FIRST..LAST).step_by(usize::from(WIDTH)) {
             let lock = File::create(directory.join(base.to_string()))?;
-            // The kernel releases the lock when the process ends, however it ends.
+            // The kernel releases the lock when the process ends, so a test that crashes does not leak its range.
             if lock.try_lock().is_ok() && is_free(base) {
                 return Ok(Self { base, _lock: lock });
             }

@@ -1,7 +1,8 @@
 //! A disk whose power can be cut: an XFS file system on a loop device.
 //!
-//! The cut is a shutdown of the file system without flushing its log: from then on nothing reaches the device, and
-//! unsynced data is lost, including names and lengths. Losses in a device's own cache are not simulated.
+//! A power cut is simulated by shutting down the file system without flushing its log. After that, nothing reaches the
+//! device, and unsynced data is lost, including file names and lengths. The loss of a device's own write cache is not
+//! simulated.
 //!
 //! Invariants: the disk is unmounted and detached when it is dropped, even by a panic, unless a process has a file open
 //! there.
@@ -17,10 +18,10 @@ use crate::machine::{Lacking, run};
 
 /// The image is sparse; XFS needs at least 300 MB.
 const IMAGE_BYTES: u64 = 2 << 30;
-/// The kernel may keep the files of a dead process open for a moment.
+/// How long to retry an unmount, because the kernel may keep the files of a dead process open for a moment.
 const UNMOUNT_DEADLINE: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// An XFS file system on a loop device, whose power a test can cut and restore.
 #[derive(Debug)]
 pub struct PowerDisk {
     device: String,
@@ -33,7 +34,7 @@ impl PowerDisk {
     /// Creates and mounts an empty disk.
     ///
     /// # Errors
-    /// What is missing on this machine.
+    /// This machine can't provide the disk: the test is not root, or a tool is missing. The error says which.
     pub fn create() -> Result<Self, Lacking> {
         if !rustix::process::geteuid().is_root() {
             return Err(Lacking("mounting needs root".to_owned()));
@@ -55,7 +56,7 @@ impl PowerDisk {
         &self.mount_point
     }
 
-    /// A directory outside of the disk, which keeps its power, for logs.
+    /// A directory for logs. It is not on the disk, so its files survive a power cut.
     pub fn outside(&self) -> PathBuf {
         self.directory.path().join("outside")
     }

@@ -8,7 +8,7 @@ use crate::machine::Lacking;
 const COMMIT: &str = include_str!("../previous-release");
 
 /// # Errors
-/// It was not built: the clone does not have its commit, or the tests were not started by `make`.
+/// The binary was not built. Either the clone does not contain the commit, or the tests were not started by `make`.
 pub fn previous_release() -> Result<PathBuf, Lacking> {
     let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/meridian");
     let cache = std::env::var_os("MERIDIAN_CACHE").map_or_else(home, PathBuf::from);

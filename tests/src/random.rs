@@ -1,5 +1,5 @@
-//! Pseudo-random numbers from a seed that is printed, so that a failed run can be repeated as far as real processes
-//! allow.
+//! Pseudo-random numbers from a printed seed, so that a failed run can be repeated. The timing of real processes still
+//! varies between runs.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,5 @@
-//! Reads a whole bucket and checks it against the ledger: every key by GET, then LIST against the GETs.
+//! Reads a whole bucket back. Every key is read by GET and checked against the `Ledger` of acknowledged writes. Then
+//! the listing is compared with the results of the GETs.
 //!
 //! Invariants: the bucket is not changed meanwhile; a key that can't be read is a failure, not a missing key.
 
@@ -18,7 +19,7 @@ use crate::s3::{HttpResponse, S3, object_path};
 
 /// Number of concurrent GETs.
 const READS_AT_ONCE: usize = 8;
-/// How long a key may respond with 5xx, for example after a start.
+/// How long a GET is retried while it returns 5xx, as it may just after a node has started.
 const READ_DEADLINE: Duration = Duration::from_secs(20);
 /// Pause between two attempts to read a key.
 const READ_PAUSE: Duration = Duration::from_millis(25);
@@ -33,18 +34,18 @@ pub struct Found {
 /// Which keys are compared with LIST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// All keys: no more changes arrive from other datacenters.
+    /// Compare all keys. For use when no more changes can arrive from other datacenters.
     Everything,
-    /// The keys that only this datacenter's clients mutate. Entries of other datacenters may arrive at any moment.
+    /// Compare the keys that only this datacenter's clients mutate. Other keys may change at any moment by replication.
     Own,
-    /// No keys. Bytes that are only in other datacenters need not be readable, because those datacenters are down.
+    /// Compare no keys, because the other datacenters are down. A GET may also fail if only they have the bytes.
     Alone,
 }
 
 /// Reads every key of the ledger in one datacenter, checks it, and compares LIST. Returns what was found.
 ///
 /// # Errors
-/// All keys with wrong content, and the differences of LIST.
+/// A key has wrong content or can't be read, or LIST differs. The error lists all such keys.
 pub async fn read_back(
     s3: &S3,
     bucket: &'static str,
@@ -126,7 +127,7 @@ fn judged(
     scope: Scope,
 ) -> Result<Option<Option<Found>>> {
     let Some(found) = found_in(key, response)? else {
-        // The entry may be here while its bytes are only in datacenters that are down.
+        // The object's metadata may have arrived while its bytes are only in datacenters that are down.
         let excused = scope == Scope::Alone && ledger.may_have_come_from_elsewhere(key, reader);
         return Ok(excused.then_some(None));
     };

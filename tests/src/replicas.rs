@@ -1,7 +1,8 @@
-//! Compares the files of a datacenter's replicas byte for byte, except for deleted needles whose space was returned.
+//! Compares the volume files of a datacenter's replicas byte for byte. Gaps are ignored: these are the ranges of
+//! deleted needles (blobs) whose space was returned to the file system.
 //!
-//! Invariants: a volume that is still changing, a missing file and a short one do not count as equal; differences are
-//! named.
+//! Invariants: the comparison fails if a volume is neither open nor sealed, if a file is missing, or if a sealed file
+//! is too short; the error names the difference.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -78,7 +79,7 @@ fn clear_gaps(files: &mut [(String, Vec<u8>)]) {
     }
 }
 
-/// The gaps of a volume file: docs/formats/volume.md.
+/// The byte ranges of the gaps in a volume file. See docs/formats/volume.md for the format.
 fn gaps(bytes: &[u8]) -> Vec<Range<usize>> {
     const FILE_HEADER_SIZE: usize = 64;
     const HEADER_SIZE: usize = 32;

@@ -1,4 +1,4 @@
-//! The output of operator commands about replication, from the endpoint of one datacenter.
+//! Runs `meridian replication status` and other operator commands against one datacenter, and parses the status.
 
 use std::process::Output;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, program};
 
-/// `meridian replication status --json`.
+/// The output of `meridian replication status --json`.
 #[derive(Debug, Clone)]
 pub struct ReplicationScreen(Value);
 
@@ -17,7 +17,7 @@ pub struct ReplicationScreen(Value);
 pub struct Lag {
     /// `ok`, `warn`, `critical`, `down`, `clock`…
     pub state: String,
-    /// W_meta and W_data, as raw timestamps.
+    /// The watermarks of metadata and of data, as raw timestamps: `to` has every change of `from` up to them.
     pub meta: u64,
     pub data: u64,
     pub visible_ms: u64,
@@ -37,7 +37,7 @@ pub struct Exposure {
 }
 
 impl Lag {
-    /// W_meta and W_data in milliseconds since the Unix epoch; 0 for none yet.
+    /// The metadata watermark in milliseconds since the Unix epoch; 0 if there is none yet.
     pub fn meta_unix_ms(&self) -> u64 {
         unix_ms(self.meta)
     }
@@ -122,7 +122,7 @@ impl std::fmt::Display for ReplicationScreen {
 /// Runs `meridian` against the REST endpoint of one datacenter.
 ///
 /// # Errors
-/// The command can't be run; its messages are in the output.
+/// The command can't be started. A command that starts and then fails is not an error: check its `Output`.
 pub async fn command_at(cluster: &Cluster, asked: &str, words: &[&str]) -> Result<Output> {
     let (access_key, secret_key) = cluster.keys();
     let mut command = tokio::process::Command::new(program());

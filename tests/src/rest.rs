@@ -22,8 +22,9 @@ const DEADLINE: Duration = Duration::from_secs(30);
 pub struct Rest {
     endpoint: String,
     credentials: Option<Credentials>,
-    /// The service name in signatures. `prefix` is prepended to the path after signing.
+    /// The service name in signatures.
     service: &'static str,
+    /// Prepended to the path after signing, so the signature does not cover it.
     prefix: &'static str,
     http: Client<HttpConnector, Full<Bytes>>,
 }

@@ -1,9 +1,9 @@
-//! Writers on both sides of a cut that mutate the same keys, and the expected result.
+//! Writers that mutate the same keys on both sides of a network partition (a cut), and a model of the expected result.
 //!
-//! A mutation of a key begins at least `MARGIN` after the previous one has ended, in whichever datacenter. The test is
-//! one process with one clock, so the order of its requests is the order of their stamps. For each key it therefore
-//! knows in advance which write wins, and which conflicts each datacenter detects. Nothing that the cluster reports is
-//! used for this.
+//! A mutation of a key begins at least `MARGIN` after the previous one has ended, in any datacenter. All writers share
+//! one process and one clock, so the order of their requests is also the order of the stamps (timestamps) that the
+//! cluster assigns. The model therefore knows which write of each key wins, and which conflicts each datacenter
+//! detects, without relying on anything that the cluster reports.
 //!
 //! Each key has two writers: the datacenter that is cut off, and one of the others. Invariants: a request that is not
 //! served immediately is a fault; a read on one side returns exactly the last write of that side.
@@ -40,7 +40,7 @@ pub struct Mutation {
     pub datacenter: String,
     /// The number of the write; `None` for a delete.
     pub value: Option<u64>,
-    /// Without quotes; empty for a delete.
+    /// The ETag without quotes; empty for a delete.
     pub etag: String,
     /// The wall clock at the request and at the response, in milliseconds since the Unix epoch.
     pub began_ms: u64,
@@ -65,11 +65,11 @@ pub struct Loss {
 
 struct SharedKey {
     name: String,
-    /// The writer on the other side of the cut.
+    /// The datacenter that competes for this key with the one that is cut off.
     rival: String,
     is_busy: bool,
     quiet_since: Instant,
-    /// In the order of their stamps; the first was everywhere before the cut.
+    /// The mutations in the order of their stamps. The first one was replicated everywhere before the cut.
     mutations: Vec<Mutation>,
 }
 
@@ -85,8 +85,8 @@ pub struct Rivalry {
 }
 
 impl Rivalry {
-    /// Writes the first version of every key in the datacenter of its rival. The caller must wait for their replication
-    /// before the cut.
+    /// Writes the first version of every key, in the key's `rival` datacenter. The caller must wait until these writes
+    /// are replicated before it cuts the links.
     ///
     /// # Errors
     /// A write is not served.
@@ -129,7 +129,7 @@ impl Rivalry {
 
     /// The expected final state of every datacenter: each key with its last mutation.
     pub fn winners(&self) -> Vec<(String, Mutation)> {
-        let last = |key: &SharedKey| (key.name.clone(), key.mutations.last().expect("the first is there").clone());
+        let last = |key: &SharedKey| (key.name.clone(), key.mutations.last().expect("a key has a write").clone());
         self.keys().iter().map(last).collect()
     }
 
@@ -207,7 +207,8 @@ impl Rivalry {
         Ok(response)
     }
 
-    /// Reserves a key that a datacenter may mutate and whose last mutation is long enough ago.
+    /// Picks a random key and reserves it. Returns `None` if `datacenter` may not write it, if it is reserved, or if
+    /// its last use was less than `MARGIN` ago.
     fn take(&self, datacenter: &str, random: &Random) -> Option<usize> {
         let mut keys = self.keys();
         let index = random.below(keys.len() as u64) as usize;
@@ -248,7 +249,8 @@ impl Rivalry {
         Ok(())
     }
 
-    /// Checks that a read returns the last write of this side. The key is reserved, and nothing crosses the cut.
+    /// Checks that a read returns the last write of this side. No other value is possible, because the key is reserved
+    /// and no writes cross the cut.
     async fn read(&self, s3: &S3, datacenter: &str, index: usize, name: &str) -> Result<()> {
         let expected = {
             let keys = self.keys();
@@ -294,7 +296,7 @@ impl Rivals {
                         let stepped = rivalry.step(&s3, &datacenter, &random).await;
                         failed.fetch_or(stepped.is_err(), Ordering::Relaxed);
                         stepped.with_context(|| format!("a rival in {datacenter}"))?;
-                        tokio::time::sleep(pause).await; // limits their rate
+                        tokio::time::sleep(pause).await;
                     }
                     Ok(())
                 });
@@ -325,7 +327,8 @@ impl Rivals {
 mod tests {
     use super::*;
 
-    /// `a` and `b` are the two sides; upper case is a write, lower case a delete, in the order of their stamps.
+    /// Returns the conflicts that `datacenter` detects, as `loser<winner` positions in `history`. `history` has one
+    /// letter per mutation, in stamp order: `a` or `b` for the side, upper case for a write, lower case for a delete.
     fn losers(history: &str, datacenter: &str) -> String {
         let mutation = |(at, side): (usize, char)| Mutation {
             datacenter: format!("dc-{}", side.to_ascii_lowercase()),
@@ -355,12 +358,12 @@ mod tests {
 
     #[test]
     fn lost_writes_are_those_unknown_to_the_winner() {
-        assert_eq!(losers("B", "dc-a") + &losers("BAA", "dc-b"), "", "one side alone has no rival");
+        assert_eq!(losers("B", "dc-a") + &losers("BAA", "dc-b"), "", "writes of one side conflict");
         assert_eq!(losers("BAB", "dc-a"), "1<2 ");
         assert_eq!(losers("BAB", "dc-b"), "1<2 ");
         assert_eq!(losers("BABA", "dc-b"), "1<2 2<3 ");
         assert_eq!(losers("BABA", "dc-a"), "2<3 ");
-        assert_eq!(losers("BABB", "dc-a"), "1<2 ", "a side's own overwrites are no losses");
+        assert_eq!(losers("BABB", "dc-a"), "1<2 ", "a side's own overwrite counts as a loss");
     }
 
     #[test]

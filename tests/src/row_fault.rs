@@ -1,5 +1,5 @@
-//! Changes rows of objects in the store of a stopped node, as a faulty disk or a bug would: a comparison of datacenters
-//! has to find them. This is the only part of the harness that knows the store.
+//! Corrupts object rows in the metadata store of a stopped node, as a faulty disk or a bug would. Tests use it to check
+//! that the comparison between datacenters finds such rows. No other part of the harness knows the store's format.
 
 use std::path::Path;
 
@@ -34,7 +34,7 @@ pub async fn spoil_row(data: &Path, partitions: u16, key: &str, fault: RowFault)
     for group in (0..partitions).map(|partition| GroupId::partition(PartitionId(partition))) {
         let mut found = None;
         store.view(group).scan(b"o", b"p", &mut |row, value| {
-            // The key follows the prefix letter and the bucket id.
+            // The object key starts at byte 17 of the row key, after the prefix letter and the 16-byte bucket id.
             if row.get(17..) == Some(&end) {
                 found = Some((row.to_vec(), value.to_vec()));
             }

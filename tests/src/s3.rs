@@ -60,7 +60,7 @@ impl S3 {
         Self::trusting(None, endpoint, region, access_key, secret_key)
     }
 
-    /// For an `https` endpoint whose certificate was issued by this CA.
+    /// Like `new`, but trusts the CA in `ca_pem` for an `https` endpoint.
     pub fn trusting(ca_pem: Option<&str>, endpoint: &str, region: &str, access_key: &str, secret_key: &str) -> Self {
         Self {
             endpoint: endpoint.to_owned(),
@@ -86,7 +86,8 @@ impl S3 {
         let with_length = method == Method::PUT || method == Method::POST;
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.endpoint));
         if with_length {
-            request = request.header("content-length", body.len()); // hyper omits it for an empty body
+            // hyper omits Content-Length for an empty body, but S3 requires it.
+            request = request.header("content-length", body.len());
         }
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -150,13 +151,13 @@ impl S3 {
         self.call(Method::PUT, &format!("/{bucket}"), &[], Bytes::new()).await?.ok().map(drop)
     }
 
-    /// Returns the ETag with its quotes.
+    /// Stores an object, and returns its ETag with the quotes.
     pub async fn put(&self, bucket: &str, key: &str, body: impl Into<Bytes>) -> Result<String> {
         let response = self.call(Method::PUT, &object_path(bucket, key), &[], body).await?.ok()?;
         Ok(response.header("etag").context("a response to PUT has an ETag")?.to_owned())
     }
 
-    /// None for 404.
+    /// Returns the bytes of an object, or `None` if the response is 404.
     pub async fn get(&self, bucket: &str, key: &str) -> Result<Option<Bytes>> {
         let response = self.call(Method::GET, &object_path(bucket, key), &[], Bytes::new()).await?;
         match response.status {

@@ -22,12 +22,12 @@ const BEGIN_DEADLINE: Duration = Duration::from_secs(120);
 pub struct SlowRequest {
     pub address: String,
     pub head: Vec<u8>,
-    /// Number of zeros that follow the head; 0 if the response is the slow part.
+    /// Number of zero bytes to send slowly after the head. If it is 0, the response is read slowly instead.
     pub body_size: usize,
     pub bytes_per_second: usize,
 }
 
-/// Running clients, until this is dropped.
+/// A set of running clients. Dropping it stops them.
 pub struct SlowClients {
     _tasks: JoinSet<()>,
     seen: Arc<Seen>,
@@ -43,7 +43,7 @@ impl SlowClients {
     /// Returns once each client has received the first bytes of its response, or sent the first bytes of its body.
     ///
     /// # Errors
-    /// This takes too long.
+    /// The clients did not all begin within `BEGIN_DEADLINE`.
     pub async fn start(requests: Vec<SlowRequest>) -> Result<Self> {
         let (count, seen, mut tasks) = (requests.len(), Arc::new(Seen::default()), JoinSet::new());
         for request in requests {

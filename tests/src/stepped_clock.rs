@@ -1,5 +1,5 @@
-//! A wall clock that steps for one process only, as when NTP corrects it: a preloaded library shifts the time that the
-//! process reads.
+//! Makes the wall clock of a single process jump, as it does when NTP corrects it. A preloaded library shifts the time
+//! that the process reads.
 //!
 //! Invariant: the machine's clock is never set.
 
@@ -35,7 +35,7 @@ impl SteppedClock {
         Ok(Self { directory, step })
     }
 
-    /// The command and arguments that must precede a program.
+    /// The command prefix that makes a program use this clock.
     pub fn wrapper(&self) -> Vec<String> {
         let set = |name: &str, file: &Path| format!("{name}={}", file.display());
         let directory = self.directory.path();

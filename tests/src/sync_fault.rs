@@ -1,9 +1,9 @@
-//! Makes the syncs of a process fail or lie, with strace: selected fdatasync calls do nothing, and return EIO or
-//! success.
+//! Injects faults into the syncs of a process, using strace. The selected fdatasync calls are skipped, and return
+//! either EIO or a false success.
 //!
 //! strace counts the calls of each thread separately, and only those on the selected files.
 //!
-//! Invariants: the injected faults are read from the trace, so that a test can prove that its fault happened.
+//! Invariant: `injected` reads the faults from strace's output, so a test can prove that its fault really happened.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::machine::{Lacking, run};
 
-/// What a selected call returns; it does nothing.
+/// What a selected fdatasync call returns. In both cases, nothing is synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncAnswer {
     /// EIO, as from a broken disk.
@@ -22,7 +22,7 @@ pub enum SyncAnswer {
     Success,
 }
 
-/// A planned fault, and the trace of it.
+/// A planned fault, and the directory in which strace records its output.
 #[derive(Debug)]
 pub struct SyncFault {
     directory: TempDir,
@@ -39,7 +39,7 @@ impl SyncFault {
     }
 
     /// # Errors
-    /// What is missing on this machine.
+    /// strace is missing or can't inject faults on this machine.
     pub fn check() -> Result<(), Lacking> {
         let lacking = |error: String| Lacking(error);
         let probe = Self::new(SyncAnswer::Failure, "1", Vec::new()).map_err(|error| lacking(error.to_string()))?;
@@ -56,7 +56,7 @@ impl SyncFault {
         }
     }
 
-    /// The command and arguments that must precede a program.
+    /// The command prefix that runs a program under strace with this fault.
     pub fn wrapper(&self) -> Vec<String> {
         let response = match self.response {
             SyncAnswer::Failure => "error=EIO",
@@ -84,7 +84,8 @@ impl SyncFault {
     }
 }
 
-/// If another thread's call interrupts a call, strace prints it in two lines; the first one contains the path.
+/// Finds the injected calls in the output of strace. If another thread interrupts a call, strace prints the call in two
+/// lines. They are joined here, because only the first line contains the path.
 fn injected(trace: &str) -> Vec<String> {
     let mut unfinished = HashMap::new();
     let mut found = Vec::new();

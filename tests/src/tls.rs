@@ -15,7 +15,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 pub type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
-/// HTTP/1.1, without Nagle's delay.
+/// Creates an HTTP/1.1 client with TCP_NODELAY. For `https`, it trusts only the CA in `ca_pem`.
 pub fn http_client(ca_pem: Option<&str>) -> HttpClient {
     let mut roots = RootCertStore::empty();
     if let Some(pem) = ca_pem {

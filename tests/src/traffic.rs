@@ -1,14 +1,14 @@
 //! Clients whose every request must be served quickly, whatever happens to other datacenters (`TrafficClient::served`
 //! has the only exception). They send at a steady rate, so that they measure the cluster and not their own load.
 //!
-//! Each client has its own keys, and keys that it shares with the client of the same number in every other datacenter,
-//! so a key has at most one writer in each datacenter. The outcomes are recorded in the ledger, which checks what the
-//! clients read. They are also recorded with real times in a history that the clients of all datacenters share. All
-//! clients are in one process with one clock: of two consecutive writes, the later one has the greater stamp, wherever
-//! it was sent.
+//! Each client has its own keys. It also shares some keys with the client of the same number in every other datacenter,
+//! so a key has at most one writer per datacenter. Outcomes are recorded in a `Ledger`, which checks what the clients
+//! read. They are also recorded with real times in a shared history, which predicts the final value of each key. This
+//! works because all clients share one clock: of two consecutive writes, the later one gets the greater stamp
+//! (timestamp), in whichever datacenter.
 //!
-//! Invariants: a response that is not a success, or arrives later than `LATENCY_MAX`, is a fault; a mutation is in the
-//! history from its request on.
+//! Invariants: a response that is not a success, or arrives later than `LATENCY_MAX`, is a fault; a mutation enters the
+//! history before its request is sent.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -81,7 +81,7 @@ impl Journal {
     /// them may win.
     ///
     /// # Errors
-    /// Another mutation began after this one had ended.
+    /// The value was never written, or another mutation began after the value's write had ended.
     pub fn judge_winner(&self, key: &str, found: Option<u64>) -> Result<(), String> {
         let history = self.history.lock().expect("no holder panics");
         let Some(mutations) = history.get(key) else {
@@ -116,7 +116,7 @@ impl Journal {
 
     fn end(&self, key: &str, index: usize) {
         let mut history = self.history.lock().expect("no holder panics");
-        history.get_mut(key).expect("it has begun")[index].ended = Some(Instant::now());
+        history.get_mut(key).expect("`begin` has added the key")[index].ended = Some(Instant::now());
     }
 
     fn note_latency(&self, datacenter: &str, sent: Instant) {
@@ -175,7 +175,7 @@ impl Traffic {
         Self { stop, failed, clients }
     }
 
-    /// Whether a client has found a fault, which `finish` returns: other waits can then stop.
+    /// Whether a client has found a fault, which `finish` returns. Callers use this to stop waiting early.
     pub fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Relaxed)
     }

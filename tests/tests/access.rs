@@ -84,7 +84,7 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     bob.put("photos", "of-bob", "z").await?;
     let acl = get(bob, "/photos/of-bob?acl").await?.ok()?;
     assert_eq!((acl.elements("ID"), acl.elements("Permission")), (vec!["bob".into(); 2], vec!["FULL_CONTROL".into()]));
-    assert_eq!(get(ann, "/photos/of-bob").await?.status, StatusCode::FORBIDDEN, "the writer must own it");
+    assert_eq!(get(ann, "/photos/of-bob").await?.status, StatusCode::FORBIDDEN, "ann can read bob's object");
     put(bob, "/photos/of-bob?acl", &[("x-amz-grant-read", "emailAddress=\"ann@example.com\"")], "").await?.ok()?;
     get(ann, "/photos/of-bob").await?.ok()?;
     let unknown = put(ann, "/photos?acl", &[("x-amz-grant-read", "id=nobody")], "").await?;
@@ -113,7 +113,7 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     assert_eq!(get(ann, "/photos?policy").await?.text(), policy);
     assert_eq!(get(ann, "/photos?policyStatus").await?.elements("IsPublic"), ["true"]);
     assert_eq!(world.nobody(Method::GET, "/photos/open", &[]).await?.body, "y");
-    assert_eq!(get(ann, "/photos/private").await?.status, StatusCode::FORBIDDEN, "a deny must bind the owner");
+    assert_eq!(get(ann, "/photos/private").await?.status, StatusCode::FORBIDDEN, "the owner bypassed a deny");
     get(bob, "/photos?prefix=pub").await?.ok()?;
     assert_eq!(get(bob, "/photos?prefix=x").await?.status, StatusCode::FORBIDDEN);
     ann.call(Method::DELETE, "/photos?policy", &[], Bytes::new()).await?.ok()?;
@@ -176,7 +176,8 @@ fn open_to_others(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
-        let Ok(metadata) = path.symlink_metadata() else { continue }; // a temporary file that no longer exists
+        // Skip a temporary file that was removed after the directory was read.
+        let Ok(metadata) = path.symlink_metadata() else { continue };
         if metadata.permissions().mode() & 0o077 != 0 && !path.ends_with("log") {
             found.push(path.clone());
         }

@@ -1,10 +1,10 @@
-//! Writers at full speed: mirrors stay at most a few seconds behind. A source slows its own writers
-//! (`replication_backpressure` in the status) while a reachable destination can't keep up. An unreachable destination
-//! never slows them.
+//! Under writers at full speed, the mirrors (copies of volumes in other datacenters) stay at most a few seconds behind.
+//! A source slows its own writers while a reachable destination can't keep up; the status calls this
+//! `replication_backpressure`. An unreachable destination never slows them.
 //!
-//! Runs alone, with real processes. `MERIDIAN_LOAD_SECONDS` sets how long each load lasts (3 by default, 60 for the
-//! long form), and `MERIDIAN_IDLE_SECONDS` the pause before a burst (8 by default; with 60 the strict time limit
-//! applies).
+//! Runs alone, with real processes. `MERIDIAN_LOAD_SECONDS` sets how long each load lasts: 3 by default, 60 for a long
+//! run. `MERIDIAN_IDLE_SECONDS` sets the pause before a burst of writes: 8 by default. From 60 on, the burst must meet
+//! a stricter time limit.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use tokio::task::JoinSet;
 
 const BUCKET: &str = "pressed";
 const CLIENTS: u64 = 16;
-/// Maximum lag of W_data during the load, as the status shows it.
+/// Maximum lag of the data watermark (W_data) during the load, as the status shows it.
 const LAG_MAX: Duration = Duration::from_secs(5);
 /// Maximum time after the load until everything is fully replicated.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 const NOTICE_DEADLINE: Duration = Duration::from_secs(30);
 const METRIC: &str = "meridian_replication_backpressure_seconds";
 
-/// Each test loads the whole machine.
+/// Each test loads the whole machine, so this lock runs them one at a time.
 static MACHINE: Mutex<()> = Mutex::const_new(());
 
 fn load_time() -> Duration {
@@ -100,7 +100,8 @@ async fn upload_burst(cluster: &Cluster, name: &str) -> Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// While nothing is written, W_data advances only every few seconds. This is not lag, and must not slow later writes.
+/// While nothing is written, the data watermark advances only every few seconds. The source must not mistake this for
+/// lag and slow down the next writes.
 async fn check_burst_after_pause(options: ClusterOptions) -> Result<()> {
     let pause_s = std::env::var("MERIDIAN_IDLE_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(8);
     let cluster = Cluster::start(options).await?;
@@ -115,7 +116,8 @@ async fn check_burst_after_pause(options: ClusterOptions) -> Result<()> {
     tokio::time::sleep(Duration::from_secs(pause_s)).await;
     let after_pause = upload_burst(&cluster, "after-pause").await?;
     println!("{after_pause:?} after {pause_s} s without writes, {warm:?} without a pause");
-    // The short form runs beside other tests; a stalled burst takes 10 s and more.
+    // With a short pause, the test may share the machine with other tests, so the limit is loose. It still detects a
+    // stalled burst, which takes 10 s or more.
     let limit = if pause_s >= 60 { warm.mul_f64(1.5) } else { warm * 3 + Duration::from_secs(4) };
     ensure!(after_pause <= limit, "{after_pause:?} after a pause, {warm:?} without");
     Ok(())
@@ -139,7 +141,8 @@ async fn at_full_load_mirrors_stay_a_few_seconds_behind_and_catch_up() -> Result
     let cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     wait_everywhere(&cluster, NOTICE_DEADLINE).await?;
-    // The datacenters that started first may have used a relay to the last one.
+    // The datacenters that started first may still reach the last one through a relay. Wait for direct links, because
+    // the loop below requires the state "ok".
     let is_direct = async || ReplicationScreen::of(&cluster, "dc-b").await.is_ok_and(|screen| screen.verdict() == "ok");
     wait_until("all links being direct", NOTICE_DEADLINE, is_direct).await?;
     for size in [1 << 10, 64 << 10] {
@@ -171,7 +174,7 @@ async fn at_full_load_mirrors_stay_a_few_seconds_behind_and_catch_up() -> Result
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Result<()> {
     const BYTES_PER_SECOND: u64 = 1 << 20;
-    /// The clients would write three times as much as the link can carry.
+    /// With this pause between writes, the clients offer three times as much data as the link can carry.
     const PAUSE: Duration = Duration::from_millis(300);
     /// Maximum lag as the status shows it. It includes the age of the last report, which is sent every second.
     const NARROW_LAG_MAX: Duration = Duration::from_secs(8);

@@ -1,5 +1,5 @@
-//! Responses to each kind of invalid input at the client ports of a real process: the errors of S3, and refused
-//! authentication. The table in docs/reference/s3.md lists the test for each input; `fuzz` sends random input.
+//! Checks the response to each kind of invalid input at the client ports of a real process: S3 errors and refused
+//! authentication. The table in docs/reference/s3.md lists the test for each input. Random input is tested in fuzz.rs.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ impl Signer {
 
     fn now_unix_ms() -> i64 {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("it is after 1970");
-        i64::try_from(now.as_millis()).expect("it is not that late")
+        i64::try_from(now.as_millis()).expect("the time fits into an i64")
     }
 
     /// Returns a request head for `body`, signed for the time `from_now_ms` from now. The caller can append headers,
@@ -351,8 +351,8 @@ async fn invalid_expires_headers_are_returned_unchanged() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn ambiguous_http_framing_is_rejected_at_both_ports() -> Result<()> {
     let (cluster, _) = start().await?;
-    // The bytes after the body are another request, which is refused if the end of the first one was determined
-    // correctly.
+    // The bytes after the body form a second request, which is invalid too. So the server must send exactly one 400,
+    // wherever it thinks that the first request ends.
     let put = |length: &str| {
         let next = "GET /healthz HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 1\r\n\r\na";
         format!("PUT /bad/x HTTP/1.1\r\nHost: a\r\n{length}\r\n\r\nhello{next}")
@@ -372,7 +372,8 @@ async fn ambiguous_http_framing_is_rejected_at_both_ports() -> Result<()> {
             &put(&format!("Content-Length:{}5", " ".repeat(200))),
             &put("Transfer-Encoding: gzip, chunked"),
         ] {
-            let reply = ask(&endpoint, request).await?; // until the connection is closed
+            // `ask` fails unless the server closes the connection.
+            let reply = ask(&endpoint, request).await?;
             assert!(reply.starts_with("HTTP/1.1 400"), "{endpoint} {request:?}: {reply}");
             assert_eq!(reply.matches("HTTP/1.1 ").count(), 1, "{endpoint} {request:?}: {reply}");
         }
@@ -452,7 +453,8 @@ async fn certificates_of_non_members_can_not_read_volumes() -> Result<()> {
             let connection = rustls::ClientConnection::new(config.into(), name)?;
             let mut stream = rustls::StreamOwned::new(connection, socket);
             let (mut response, request) = (Vec::new(), "GET /v1/volume/1/0?offset=0&length=64 HTTP/1.1\r\n");
-            let _ = write!(stream, "{request}Host: a\r\nConnection: close\r\n\r\n"); // the server may refuse before
+            // Ignore I/O errors: the server may already have closed the connection because of the certificate.
+            let _ = write!(stream, "{request}Host: a\r\nConnection: close\r\n\r\n");
             let _ = stream.read_to_end(&mut response);
             Ok(response)
         });

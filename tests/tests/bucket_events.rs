@@ -1,6 +1,6 @@
-//! Events of buckets (`events-wait-for-accept`), with real processes and an HTTP receiver in the test: every change is
-//! reported by the datacenter that accepted it, in order, even if the receiver or the datacenter was down, or if
-//! leaders change.
+//! Bucket notifications (rule `events-wait-for-accept`), with real processes and an HTTP receiver in the test. The
+//! datacenter that accepted a change reports it to the webhook. No event is lost or reordered if the receiver or the
+//! datacenter is down, or if leaders change.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -32,7 +32,7 @@ const DEADLINE: Duration = Duration::from_secs(90);
 #[derive(Clone)]
 struct Receiver {
     url: String,
-    /// The status of its responses.
+    /// The HTTP status with which the receiver responds.
     status: Arc<AtomicU16>,
     records: Arc<Mutex<Vec<Value>>>,
 }
@@ -103,7 +103,8 @@ impl Receiver {
                 sizes.push(object["size"].as_u64().context("a size")?);
             }
         }
-        sizes.dedup(); // a client that repeats its request may write twice
+        // A client that retries a request may write the same version twice, so drop repeated sizes.
+        sizes.dedup();
         Ok(sizes)
     }
 
@@ -184,7 +185,7 @@ async fn every_change_reaches_the_webhook_from_the_datacenter_that_took_it() -> 
     receiver.until_events("in/a+b", &[(put, "dc-a"), (put, "dc-b"), (removed, "dc-b")]).await?;
     ensure!(receiver.of_key("out").await.is_empty());
 
-    // The receiver fails: its events wait, and the backlog is visible.
+    // While the receiver fails, events are queued, and the status shows the backlog.
     receiver.set_status(StatusCode::SERVICE_UNAVAILABLE);
     for number in 0..20 {
         a.put(BUCKET, &format!("in/{number}"), "x").await?;
@@ -241,7 +242,8 @@ async fn rules_are_managed_by_commands() -> Result<()> {
 async fn events_stay_complete_and_in_order_while_leaders_change() -> Result<()> {
     const KEYS: u64 = 4;
     let receiver = Receiver::start().await?;
-    let silent = TcpListener::bind("127.0.0.1:0").await?; // connections are never accepted
+    // This webhook never responds, because nothing accepts its connections.
+    let silent = TcpListener::bind("127.0.0.1:0").await?;
     let options = ClusterOptions { datacenters: 1, nodes: 3, partitions: 4, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
     add_webhook(&cluster, "orders", &receiver.url)?;

@@ -1,5 +1,5 @@
-//! The client ports: the access log identifies a request by its id and contains no secrets; an access key with too many
-//! requests is slowed down and others are not; connections with slow senders are closed.
+//! Tests of the client ports. The access log identifies each request by its id and contains no secrets. An access key
+//! with too many requests is slowed down, without affecting other keys. Connections of slow senders are closed.
 
 use std::time::{Duration, Instant};
 
@@ -77,7 +77,8 @@ async fn a_stopping_node_reports_not_ready_and_still_serves() -> Result<()> {
     wait_until("the stop being reported", DEADLINE, is_announced).await?;
     s3.put("open", "late", "x").await?;
     assert_eq!(s3.get("open", "late").await?, Some("x".into()));
-    cluster.stop("dc-a") // a second signal ends the notice period
+    // This sends a second SIGTERM, which makes the node stop without waiting for `stop_notice_ms`.
+    cluster.stop("dc-a")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,8 +115,8 @@ async fn requests_are_in_the_access_log_by_id_and_without_secrets() -> Result<()
     let line = line_of(&cluster, missing.header("x-amz-request-id").context("an id")?).await?;
     assert_eq!((&line["status"], &line["error_code"]), (&404.into(), &"NoSuchKey".into()));
 
-    // A presigned URL, whose signature and credential are in the query; with a wrong signature, no access key is
-    // logged.
+    // A presigned URL has its signature and credential in the query, and the log must redact both. The signature is
+    // wrong here, so the access key must not be logged either.
     let presigned = "/logged/a%20b?X-Amz-Algorithm=AWS4-HMAC-SHA256\
         &X-Amz-Credential=LEAKED%2F20260101%2Fdc-a%2Fs3%2Faws4_request\
         &X-Amz-Date=20260101T000000Z&X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Security-Token=LEAKED\
@@ -138,7 +139,7 @@ async fn requests_are_in_the_access_log_by_id_and_without_secrets() -> Result<()
     let (_, metrics) = cluster.get("dc-a", "/metrics").await?;
     assert!(metrics.contains("meridian_access_log_lines_total{outcome=\"dropped\"} 0"), "{metrics}");
 
-    // Rotated as by logrotate: renamed, then SIGHUP, which must not end the node.
+    // Rotate the log as logrotate does: rename the file, then send SIGHUP. The node must survive and open a new file.
     let file = cluster.node_directory("dc-a").join("access.log");
     let old = file.with_extension("log.1");
     std::fs::rename(&file, &old)?;
@@ -188,7 +189,7 @@ async fn requests_aborted_by_the_client_are_logged_as_such() -> Result<()> {
     leaving.read_exact(&mut [0; 4096]).await?;
     drop(leaving);
     let mut found = None;
-    wait_until("its line", DEADLINE, async || {
+    wait_until("the log line of the aborted request", DEADLINE, async || {
         found = lines(&cluster, "dc-a").into_iter().find(|line| line["query"] == "leaving");
         found.is_some()
     })
@@ -204,7 +205,7 @@ async fn send_head(cluster: &Cluster, secret_key: &str, method: &str, path: &str
     send_head_with(cluster, secret_key, method, path, length, "").await
 }
 
-/// The same, with `more` unsigned header lines, each with its line end.
+/// Like `send_head`, but appends the unsigned header lines in `more`. Each line must end with CRLF.
 async fn send_head_with(
     cluster: &Cluster,
     secret_key: &str,
@@ -262,7 +263,7 @@ async fn responded(mut stream: TcpStream) -> Result<String> {
         }
         Ok(())
     };
-    // Shorter than the 20 s after which the server aborts a stalled body.
+    // The server aborts a stalled body after 20 s. Time out earlier, so that such an abort can't pass the test.
     tokio::time::timeout(Duration::from_secs(15), read).await.context("the server waited for the body")??;
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
@@ -296,7 +297,8 @@ async fn documents_of_unauthorized_clients_are_not_read() -> Result<()> {
             "{path}: {response}"
         );
     }
-    // If anonymous clients may delete, their documents are read, but take no memory from authenticated clients.
+    // If anonymous clients may delete, the server reads their request bodies. These have a separate memory limit: the
+    // ninth is refused, and authenticated clients are still served.
     let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":"*","Action":"s3:DeleteObject",
         "Resource":"arn:aws:s3:::papers/*"}]}"#;
     s3.call(Method::PUT, "/papers?policy", &[], policy).await?.ok()?;
@@ -400,13 +402,12 @@ async fn requests_over_the_limit_of_an_access_key_do_not_affect_other_keys() -> 
     let response = rest.signed(cluster.keys()).get("/admin/v1/status").await?;
     assert_eq!((response.status.as_u16(), response.header("retry-after")), (503, Some("1")));
     assert!(response.text().contains("slow down"), "{}", response.text());
-    // The same applies to everything else that the key signs: a URL and a form.
+    // The limit also applies to presigned URLs and browser forms of the same key.
     let (status, text) = cluster.anonymous(&presigned(&cluster, "/busy/open")?).await?;
     assert!(status == 503 && text.contains("<Code>SlowDown</Code>"), "{status} {text}");
     let (status, text) = posted(&cluster, "busy", "form").await?;
     assert!(status == 503 && text.contains("<Code>SlowDown</Code>"), "{status} {text}");
-    // Anonymous requests and those that need no key continue; a wrong signature does not count towards the limit of the
-    // key.
+    // Anonymous requests and health checks are still served, because they use no access key.
     assert_eq!(cluster.anonymous(&format!("{}/busy/open", s3.endpoint())).await?.0, 200);
     assert_eq!(rest.get("/healthz").await?.status, StatusCode::OK);
     // A slot is free again when its request ends.
@@ -414,7 +415,7 @@ async fn requests_over_the_limit_of_an_access_key_do_not_affect_other_keys() -> 
     let mut response = [0; 12];
     first.read_exact(&mut response).await?;
     ensure!(response == *b"HTTP/1.1 200", "{}", String::from_utf8_lossy(&response));
-    // The previous request may hold its slot for a moment after its response.
+    // Retry each of the following requests, because the previous one may hold its slot for a moment after its response.
     let shows =
         async |key: &str, body: &[u8]| s3.get("busy", key).await.is_ok_and(|found| found.as_deref() == Some(body));
     let url = presigned(&cluster, "/busy/open")?;
@@ -510,7 +511,8 @@ async fn unauthenticated_clients_do_not_block_administrators_or_signed_clients()
     let (s3, rest) = (endpoint.trim_start_matches("http://"), cluster.rest("dc-a"));
     let (rest, access_key) = (rest.trim_start_matches("http://"), cluster.keys().0);
 
-    // 4,224 browser forms of which only one byte arrives, then IAM forms that name an existing access key.
+    // Flood the port with 4,224 browser forms that stall after one byte. Then flood it with stalled IAM requests that
+    // name an existing access key but have no valid signature.
     let post = |path: &str| http::Request::post(format!("{endpoint}{path}"));
     let browsers = post("/served").header("content-type", "multipart/form-data; boundary=-");
     let evicted = "meridian_unauthenticated_requests_evicted_total";
@@ -528,7 +530,7 @@ async fn unauthenticated_clients_do_not_block_administrators_or_signed_clients()
     all_are_served(&cluster, "claims").await?;
     drop((forms, claims));
 
-    // More connections than either port accepts, none of which sends a complete request.
+    // Open more connections than either port accepts. None of them sends a complete request.
     let begun = [
         String::new(),
         "GET /served/k HTTP/1.1\r\nHost: a\r\nX: ".to_owned(),

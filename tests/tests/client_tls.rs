@@ -28,7 +28,7 @@ fn address(endpoint: &str) -> &str {
     endpoint.strip_prefix("https://").expect("the endpoint is https")
 }
 
-/// Runs curl with the cluster's CA; its standard output, if it succeeds.
+/// Runs curl with the cluster's CA, and returns its standard output. Fails if curl fails.
 fn curl(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let (access_key, secret_key) = cluster.keys();
     let output = std::process::Command::new("curl")
@@ -56,7 +56,7 @@ async fn bench_connects_over_tls_to_trusted_servers_only() -> Result<()> {
     let rows = report["rows"].as_array().context("rows")?;
     assert_eq!((rows.len(), report["skipped"].as_array().map_or(0, Vec::len)), (5, 0), "{report:#}");
     assert!(rows.iter().all(|row| row["errors"] == 0 && row["operations"].as_u64() > Some(0)), "{report:#}");
-    // A separate endpoint: the CA must be given explicitly.
+    // With `--s3-endpoint`, `bench` has no ready file to take the CA from, so it needs `--ca-file`.
     let (access_key, secret_key) = cluster.keys();
     let endpoint = cluster.s3("dc-a").endpoint().to_owned();
     let bench = |more: &[&str]| {
@@ -82,7 +82,7 @@ fn shown_certificate(address: &str, ca_pem: &str) -> Result<Vec<u8>> {
     shown_to(address, "localhost", ca_pem)
 }
 
-/// The same for a client that requests this name.
+/// Like `shown_certificate`, for a client that requests the server name `name`.
 fn shown_to(address: &str, name: &str, ca_pem: &str) -> Result<Vec<u8>> {
     use std::io::{Read, Write};
     let mut roots = RootCertStore::empty();
@@ -156,13 +156,13 @@ async fn client_ports_support_http1_and_http2_over_tls_and_no_plain_http() -> Re
     for version in ["1.2", "1.3"] {
         curl(&cluster, &["-f", &format!("--tlsv{version}"), "--tls-max", version, &url])?;
     }
-    // An older TLS version, an untrusted CA, plain HTTP.
+    // An older TLS version, an untrusted CA and plain HTTP must all fail.
     assert!(curl(&cluster, &["--tls-max", "1.1", "--ciphers", "DEFAULT@SECLEVEL=0", &url]).is_err());
     let (strange_ca, ..) = another_identity()?;
     assert!(shown_certificate(address(s3.endpoint()), &strange_ca).is_err());
     assert!(curl(&cluster, &[&url.replace("https:", "http:")]).is_err());
 
-    // The REST port and the commands, which find the CA in the ready file or get it as an option.
+    // The REST port uses TLS too. Commands take the CA from the ready file or from `--ca-file`.
     assert_eq!(cluster.get("dc-a", "/healthz").await?.0, 200);
     let listed = cluster.cli(&["bucket", "list"])?;
     ensure!(String::from_utf8_lossy(&listed.stdout).contains("safe"), "{listed:?}");
@@ -235,7 +235,7 @@ async fn the_requested_server_name_selects_the_certificate() -> Result<()> {
         let named = shown_to(at, "s3.example.test", &ca)?;
         assert_eq!(shown_to(at, "photos.s3.example.test", &ca)?, named);
         assert_ne!(shown_certificate(at, &cluster_ca)?, named);
-        assert_ne!(shown_to(at, "127.0.0.1", &cluster_ca)?, named, "an IP address sends no server name");
+        assert_ne!(shown_to(at, "127.0.0.1", &cluster_ca)?, named, "a client without SNI got the extra certificate");
         assert!(shown_to(at, "other.test", &ca).is_err(), "an unknown name must get the first certificate");
     }
     // The additional certificate is reloaded like the first one.

@@ -1,5 +1,5 @@
-//! Wall clocks that step or run ahead: no step disables a node until its restart, one wrong clock does not stop the
-//! other nodes, and `ready` reports a node that refuses writes.
+//! Tests with wall clocks that jump or run ahead. A node recovers from a jump without a restart. One wrong clock does
+//! not stop the other nodes. `meridian ready` reports a node that refuses writes because of its clock.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn stepped_clock() -> Option<SteppedClock> {
     SteppedClock::new().inspect_err(|why| skipped("a clock that steps", why)).ok()
 }
 
-/// A cluster with one node in each datacenter; that of dc-a runs under the stepped clock.
+/// Starts a cluster with one node in each datacenter. The node of dc-a uses `clock`.
 async fn start(clock: &SteppedClock, datacenters: u16) -> Result<(Cluster, S3)> {
     let wrapper = Some(("dc-a".to_owned(), clock.wrapper()));
     let cluster = Cluster::start(ClusterOptions { datacenters, wrapper, ..ClusterOptions::new(Shape::Nodes) }).await?;
@@ -37,7 +37,7 @@ async fn a_single_node_accepts_a_clock_step() -> Result<()> {
     let (cluster, s3) = start(&clock, 1).await?;
     for ahead_ms in [STEP_MS, -STEP_MS] {
         clock.set_ahead_ms(ahead_ms)?;
-        // After a step back, writes wait, because stamps only increase.
+        // Timestamps never decrease, so after a backward step writes wait until the clock has caught up.
         wait_until("a write after the step", DEADLINE, async || s3.put(BUCKET, "after", "x").await.is_ok()).await?;
         let (serves, reason) = readiness(&cluster, "dc-a")?;
         ensure!(serves, "{reason}");
@@ -66,7 +66,7 @@ async fn a_node_with_a_fast_clock_does_not_stop_others() -> Result<()> {
     let mut cluster = Cluster::start(options).await?;
     let nodes = ["dc-a-1", "dc-a-2", "dc-a-3"];
     cluster.s3(nodes[1]).create_bucket(BUCKET).await?;
-    // Enough keys for every partition, through the nodes whose clocks are right.
+    // Writes enough keys through each of `nodes` to reach every partition.
     let write = async |cluster: &Cluster, nodes: &[&str], name: &str| -> Result<()> {
         for (node, number) in nodes.iter().flat_map(|node| (0..12).map(move |number| (node, number))) {
             let (s3, key) = (cluster.s3(node), format!("{name}-{node}-{number}"));

@@ -1,5 +1,5 @@
-//! The parts of a node that the web console needs: its files, S3 at the REST port, and the figures that no command
-//! shows. tests/clients/test_console.py uses the pages in a browser.
+//! Tests what a node provides for the web console: static files, S3 at the REST port, and statistics that no command
+//! shows. tests/clients/test_console.py tests the pages in a browser.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ async fn the_console_reaches_s3_with_the_same_checks() -> Result<()> {
     let listing = signed.get("/pages?list-type=2&prefix=a").await?.ok()?;
     ensure!(listing.text().contains("<Key>a b.html</Key>"), "{}", listing.text());
 
-    // A stored page must not run with the origin of the console, at whichever path it is read.
+    // A stored HTML page must be sandboxed on both paths. Otherwise its scripts could read the console's keys.
     let file = rest.signed(cluster.keys()).get("/buckets/pages/a%20b.html").await?.ok()?;
     for response in [signed.get("/pages/a%20b.html").await?.ok()?, file] {
         let policy = response.header("content-security-policy").context("a policy")?;

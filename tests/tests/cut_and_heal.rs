@@ -1,9 +1,9 @@
-//! Links between datacenters are cut, slowed down and broken while all sides are in use: every side continues to serve,
-//! the status shows the problem, and after the heal all datacenters have the same content, which is that of the last
-//! writes.
+//! Cuts, slows down and breaks the links between datacenters while clients use all of them. Every side must continue to
+//! serve, and the status must show the problem. After the links heal, all datacenters must have the same content, with
+//! the last write of each key.
 //!
-//! Real processes; traffic between datacenters passes through proxies (`LinkedCluster`). Covers faults 5 to 10, 17, 21
-//! and 23 to 26 of the promises. Each test waits for the effects of its actions, with a timeout.
+//! Uses real processes. Traffic between datacenters passes through proxies (`LinkedCluster`). Each test waits for the
+//! effects of its actions, with a timeout. Covers faults 5 to 10, 17, 21 and 23 to 26 of the promises.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -25,7 +25,7 @@ const DELETED: usize = 40;
 const REQUESTS_AT_ONCE: usize = 16;
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(300);
-/// A client's pause between two writes. The test checks replication and not speed.
+/// A client's pause between two writes. It keeps the load low, because the test checks replication, not speed.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The offset of the new datacenter's ports from those of dc-a. They lie in an unused part of the test's port range.
 const PORTS_BEHIND: u16 = 50;
@@ -49,8 +49,8 @@ fn body(key: &str, round: usize) -> Bytes {
     format!("{key} in round {round} ").repeat(200).into()
 }
 
-/// Waits until a datacenter can be added: all datacenters must have the required feature level, and must have exchanged
-/// their cluster maps.
+/// Waits until a datacenter can be added. Every datacenter must support feature level 2 of the replication log, and
+/// must know the nodes of the others.
 async fn wait_for_level(cluster: &Cluster) -> Result<()> {
     let is_in_force = async || {
         let status = json_at(cluster, "dc-a", &["status"]).await;
@@ -105,7 +105,7 @@ impl Clients {
                     }
                     let key = format!("load/{datacenter}/{}", round % 50);
                     s3.put(BUCKET, &key, body(&key, round)).await.with_context(|| format!("PUT {key}"))?;
-                    ensure!(s3.get(BUCKET, &key).await? == Some(body(&key, round)), "GET {key} after its PUT");
+                    ensure!(s3.get(BUCKET, &key).await? == Some(body(&key, round)), "{key}: stale GET after PUT");
                     if round % 7 == 3 {
                         s3.delete(BUCKET, &key).await.with_context(|| format!("DELETE {key}"))?;
                         written.remove(&key);
@@ -180,7 +180,7 @@ async fn compare(one: &S3, other: &S3) -> Result<usize> {
     let mut count = 0;
     for bucket in [BUCKET, VERSIONED] {
         let (here, there) = (one.list(bucket, "").await?, other.list(bucket, "").await?);
-        ensure!(here == there, "{bucket}: {} and {} objects, or other ETags", here.len(), there.len());
+        ensure!(here == there, "{bucket}: the listings differ ({} and {} objects)", here.len(), there.len());
         let compare_key = async |(key, _): &(String, String)| {
             let (here, there) = (one.get(bucket, key).await?, other.get(bucket, key).await?);
             ensure!(here.is_some() && here == there, "{bucket}/{key} differs");
@@ -285,7 +285,7 @@ async fn a_datacenter_is_added_only_when_every_other_one_knows_it() -> Result<()
     ensure!(!cluster.directory().join("dc-c").exists(), "the refused command created the directory of dc-c");
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
-    // Repeating the command continues the operation.
+    // Now that dc-b is back, the same command continues the operation that failed.
     let added = json(&cluster, &["dc", "add", "dc-c", "--port-base", &ports])?;
     ensure!(added["id"] == 3, "{added}");
     let again = cluster.cli(&["dc", "add", "dc-b", "--port-base", &ports])?;

@@ -1,5 +1,6 @@
-//! `meridian drill` with real processes: it cuts a datacenter off, and its report names exactly the writes that would
-//! have been lost and the requests that were refused. If the command dies, the datacenter heals by itself.
+//! Tests `meridian drill` with real processes. The command cuts a datacenter off. Its report must name exactly the
+//! writes that would have been lost, and count the requests that were refused. If the command dies, the datacenter
+//! reopens its links by itself.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -24,15 +25,17 @@ const BUCKET: &str = "drilled";
 const HOMELY: &str = "homely";
 const WRITERS: u64 = 4;
 const WRITES_MIN: u64 = 300;
-/// Delay of every byte to and from the datacenter, so that there are writes to lose.
+/// Latency of the links of dc-a. It keeps replication behind, so that the cut finds unreplicated writes.
 const DELAY: Duration = Duration::from_millis(150);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(150_000).expect("it is not 0");
-/// Stamps and the times of the test are read from the same clock, with a resolution of a millisecond.
+/// Tolerance for comparing the time of a write with the time of the cut. Both come from the same clock, but have a
+/// resolution of a millisecond.
 const MARGIN_MS: u64 = 5;
-/// More concurrent reads would be refused, which would look like a loss.
+/// Limit of concurrent reads. A node would refuse more, and a refused read would look like a lost write.
 const READS_AT_ONCE: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Pause before the keys are read again. All written keys are read twice from both survivors.
+/// Pause between two passes that read all written keys from the surviving datacenters. The set of lost keys is final
+/// once two passes agree.
 const PAUSE: Duration = Duration::from_secs(2);
 const SETTLED: Duration = Duration::from_secs(120);
 
@@ -58,7 +61,7 @@ async fn write(s3: S3, number: u64, stop: Arc<AtomicBool>, counted: Arc<AtomicU6
         s3.put(BUCKET, &key, vec![7; 1_000]).await?;
         acknowledged.push(Write { key, began_ms, ended_ms: unix_ms() });
         counted.fetch_add(1, Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_millis(25)).await; // limits its rate
+        tokio::time::sleep(Duration::from_millis(25)).await;
     }
     Ok(acknowledged)
 }
@@ -159,7 +162,7 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
     wait_until("the cut", DEADLINE, is_cut).await?;
     // Reset the slow links. Otherwise they would deliver buffered bytes for seconds after the drill has closed them.
     linked.around("dc-a").for_each(|link| link.reset());
-    // Only the datacenter's links are closed, so it still accepts writes.
+    // The drill closes only the links between datacenters, so dc-a still accepts writes from clients.
     let seen = counted.load(Ordering::Relaxed);
     wait_until("writes go on", DEADLINE, async || counted.load(Ordering::Relaxed) > seen + WRITERS).await?;
     stop.store(true, Ordering::Relaxed);

@@ -1,9 +1,9 @@
 //! Acknowledged writes are durable: after kills, failed syncs and power failures, exactly the acknowledged writes are
 //! present.
 //!
-//! Real processes under a load of every kind of mutation; after each fault, the ledger determines which values may be
-//! read. Faults that need special privileges (strace, a loop mount) are reported as skipped on machines that do not
-//! support them.
+//! Real processes run under a load of every kind of mutation. After each fault, a `Ledger` of the clients' requests
+//! determines which values may be read. Some faults need special privileges (strace, a loop mount). Their tests are
+//! reported as skipped on machines without them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -58,7 +58,8 @@ fn clients(cluster: &Cluster, count: u64, random: &Random) -> Vec<LoadClient> {
         .collect()
 }
 
-/// Reads everything back in every datacenter; replicated changes may arrive at any moment.
+/// Reads everything back in every datacenter. Listings are compared only for each datacenter's own keys, because
+/// replication may still change the other keys.
 async fn read_back_locally(cluster: &Cluster, ledger: &Arc<Ledger>, replicated: Moment) -> Result<()> {
     for datacenter in cluster.datacenters() {
         read_back(&cluster.s3(&datacenter), BUCKET, &datacenter, ledger, replicated, Scope::Own).await?;
@@ -128,10 +129,10 @@ async fn acknowledged_writes_survive_the_kill_of_every_process() -> Result<()> {
     agree(&cluster, &ledger).await
 }
 
-/// A node with a failed disk must refuse requests immediately, in less time than it would wait for a response of its
-/// group.
+/// A node with a failed disk must refuse requests within this time. That is shorter than its timeout for a response
+/// from its raft group.
 const AT_ONCE: Duration = Duration::from_secs(4);
-/// Maximum number of attempts.
+/// How often the mutations are sent, at most, until one round is refused within `AT_ONCE`.
 const ROUNDS_MAX: usize = 8;
 
 /// File name extensions of the kinds of files whose syncs fail.
@@ -140,7 +141,7 @@ const METADATA_LOGS: &str = ".log";
 
 /// Which syncs fail, and in which files the test must find the failure.
 struct FailedSync {
-    /// See `SyncFault`.
+    /// Which calls fail, in the notation of strace: `5` is the fifth call of a thread, `5+` also all later ones.
     when: &'static str,
     /// The kind of the first file whose sync fails.
     kind: &'static str,
@@ -148,7 +149,8 @@ struct FailedSync {
     only: bool,
 }
 
-/// The data files of the node of dc-a, or the current and next log files of its store.
+/// The files of dc-a whose syncs should fail: its volume data files, or the current and future write-ahead logs of its
+/// metadata store.
 fn files_of_kind(cluster: &Cluster, kind: &str) -> Result<Vec<PathBuf>> {
     const LOGS_AHEAD: u64 = 50;
     let data = cluster.node_directory("dc-a").join("data").canonicalize()?;
@@ -193,13 +195,14 @@ async fn mutations_of_every_kind(
     }
     let mut responses = Vec::new();
     while let Some(response) = requests.join_next().await {
-        responses.extend(response?.ok()); // a request without a response was not acknowledged
+        // A request without a response was not acknowledged, so there is nothing to check.
+        responses.extend(response?.ok());
     }
     Ok(responses)
 }
 
-/// failed-sync-is-final: nothing is acknowledged after the first failed sync, and everything acknowledged before is
-/// present after a restart.
+/// Checks the rule `failed-sync-is-final`: nothing is acknowledged after the first failed sync, and everything
+/// acknowledged before is present after a restart.
 async fn nothing_is_acknowledged_after(test: &str, fault: FailedSync) -> Result<()> {
     if let Err(why) = SyncFault::check() {
         skipped(test, &why);
@@ -241,7 +244,8 @@ async fn nothing_is_acknowledged_after(test: &str, fault: FailedSync) -> Result<
 
     let is_metadata = fault.kind == METADATA_LOGS;
     let (mut responses, mut took) = (Vec::new(), Duration::MAX);
-    // A busy machine may delay some rounds; a node that waits for its group would delay each of them.
+    // Measure the fastest of several rounds. A busy machine may delay some rounds, but a node that wrongly waits for
+    // its raft group delays all of them.
     for _ in 0..if is_metadata && fault.only { ROUNDS_MAX } else { 1 } {
         let began = Instant::now();
         responses.extend(mutations_of_every_kind(&cluster, &ledger, is_metadata).await?);
@@ -303,7 +307,8 @@ async fn nothing_is_acknowledged_while_every_sync_fails() -> Result<()> {
     nothing_is_acknowledged_after("every sync fails", fault).await
 }
 
-/// The next sync would succeed, although the bytes of the failed one are lost.
+/// Only one sync fails. The next one would succeed although the bytes of the failed one are lost, so the node must not
+/// retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_acknowledged_after_one_failed_sync_of_the_metadata_log() -> Result<()> {
     let fault = FailedSync { when: "60", kind: METADATA_LOGS, only: true };
@@ -332,7 +337,7 @@ async fn acknowledged_writes_survive_a_power_cut_of_all_nodes() -> Result<()> {
         }
     };
     let random = Random::of_test("power cuts");
-    // Dropped before the disk, so that no process uses the disk when it is unmounted.
+    // Declare the cluster after the disk, so that it is dropped first and no process blocks the unmount.
     let mut cluster = start_small(on_disk(&disk, 2)).await?;
     let ledger = Arc::new(Ledger::default());
     let mut clients = clients(&cluster, CLIENTS, &random);
@@ -353,8 +358,7 @@ async fn acknowledged_writes_survive_a_power_cut_of_all_nodes() -> Result<()> {
         ledger.settle();
         disk.restore().await?;
         if cut == 1 {
-            // The writes that a completed wait has guaranteed for dc-b are present, even though the other datacenter is
-            // down.
+            // Start dc-b alone. It must have every write that `replication wait` confirmed, without help from dc-a.
             cluster.spawn("dc-b")?;
             cluster.wait_ready().await?;
             read_back(&cluster.s3("dc-b"), BUCKET, "dc-b", &ledger, replicated, Scope::Alone)
@@ -371,8 +375,8 @@ async fn acknowledged_writes_survive_a_power_cut_of_all_nodes() -> Result<()> {
     agree(&cluster, &ledger).await
 }
 
-/// Tests the checker: if the disk reports syncs as successful and does nothing, the same power failure must be
-/// detected.
+/// Tests the checker itself. Syncs report success without writing anything, so the power cut loses acknowledged writes,
+/// and the checker must notice that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_cut_after_false_sync_confirmations_is_detected() -> Result<()> {
     let disk = SyncFault::check().and_then(|()| PowerDisk::create());
@@ -384,8 +388,8 @@ async fn a_power_cut_after_false_sync_confirmations_is_detected() -> Result<()> 
         }
     };
     let random = Random::of_test("a lying sync");
-    // Keep the default limits, so that the load creates no new volume. Its registration would be lost, and the node
-    // would rightly refuse to start.
+    // Keep the default limits, so that the load creates no new volume. The power cut would lose the registration of
+    // such a volume, and the node would then refuse to start.
     let mut cluster = Cluster::start(on_disk(&disk, 1)).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     cluster.kill_all()?;

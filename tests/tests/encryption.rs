@@ -1,5 +1,5 @@
-//! Server-side encryption through the socket: what is replicated, the responses for each method, and the bytes on the
-//! disks.
+//! End-to-end tests of server-side encryption: replication, the responses for each encryption method, and the bytes on
+//! the disks.
 
 use std::path::Path;
 use std::time::Duration;
@@ -171,7 +171,8 @@ async fn parts_and_copies_use_the_requested_encryption() -> Result<()> {
         }
         if name == "customer" {
             let part_path = format!("{path}?partNumber=1&uploadId={upload}");
-            // The part is small, because the request is refused before its body is read, and the connection is closed.
+            // Use the small part. The server refuses the request before it reads the body and closes the connection, so
+            // sending a large body would fail.
             let without = s3.call(Method::PUT, &part_path, &[], parts[1].clone()).await?;
             assert_eq!(code(&without), (400, "InvalidRequest".to_owned()));
         }
@@ -316,8 +317,8 @@ async fn kms_keys_are_managed_by_the_operator_over_tls_only() -> Result<()> {
         Ok(serde_json::from_slice(&output.stdout)?)
     };
     assert_eq!(list(&["create", "reports"])?["versions"], 1);
-    assert!(list(&["create", "reports"]).is_err(), "the key exists already");
-    assert!(list(&["rotate", "other"]).is_err(), "the key does not exist");
+    assert!(list(&["create", "reports"]).is_err(), "an existing key was created again");
+    assert!(list(&["rotate", "other"]).is_err(), "an unknown key was rotated");
     let settled = async |key: &str, status: u16| {
         let what = format!("{key} responded {status}");
         wait_until(&what, Duration::from_secs(20), async || put(key).await.is_ok_and(|it| it.0 == status)).await

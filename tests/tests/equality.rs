@@ -1,6 +1,6 @@
-//! Datacenters are compared with each other: changed, damaged and lost rows and changed bytes are found, named by their
-//! keys and repaired, whichever datacenter compares. Writes that have not arrived yet do not count as differences, and
-//! are listed as backlog.
+//! Tests `meridian replication verify`, which compares datacenters with each other. It must find changed, damaged and
+//! lost rows and changed bytes, name their keys, and repair them. It does not matter which datacenter runs the
+//! comparison. Writes that have not arrived yet are listed as backlog, and do not count as differences.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -17,7 +17,7 @@ const OBJECTS: usize = 30;
 const PARTITIONS: u16 = 2;
 /// An offset inside the first needle of a volume.
 const IN_FIRST_NEEDLE: u64 = 64 + 500;
-/// Timeout until the datacenters have reported their releases to each other, on a busy machine.
+/// Timeout of each wait. It is long enough for the datacenters to exchange their software versions on a busy machine.
 const SETTLED: Duration = Duration::from_secs(90);
 
 fn body(index: usize) -> Bytes {
@@ -95,7 +95,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
 
-    // The datacenter whose rows are wrong compares, and corrects itself.
+    // Run the comparison in dc-b, which has the wrong rows. It must repair its own rows.
     let (_, listing) = verify(&cluster, "dc-b", &["--now"])?;
     let found = differences(&listing);
     ensure!(keys(&found) == BTreeSet::from([key(3), key(7), key(11)]), "{listing:#}");
@@ -127,7 +127,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
     let damaged = damage["key"].as_str().with_context(|| format!("no damaged object is named: {listing:#}"))?;
     ensure!(damage["bucket"] == BUCKET && damaged.starts_with("object-"), "{damage:#}");
 
-    // The other datacenter compares, and corrects the one whose row is wrong.
+    // Now run the comparison in dc-a, whose rows are intact. It must repair the row in dc-b.
     cluster.stop("dc-b")?;
     spoil_row(&data, PARTITIONS, &key(5), RowFault::Changed).await?;
     cluster.spawn("dc-b")?;
@@ -148,7 +148,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_has_not_arrived_is_listed_by_key_and_is_no_difference() -> Result<()> {
     let mut cluster = filled().await?;
-    // The progress of dc-b is known from its last report.
+    // dc-a computes the backlog from the last report of dc-b. Wait until that report is up to date before dc-b stops.
     wait_until("a report of everything so far", SETTLED, async || {
         let output = cluster.cli_at("dc-a", &["replication", "backlog", "--to", "dc-b"]);
         output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("has everything"))

@@ -1,5 +1,5 @@
-//! Blobs with a time to live, over real processes: they disappear in every datacenter when it expires, and their volume
-//! is dropped as a whole.
+//! Blobs with a time to live (TTL), with real processes. When the TTL expires, a blob disappears in every datacenter,
+//! and its volume is dropped as a whole.
 
 use std::time::{Duration, Instant};
 
@@ -54,7 +54,7 @@ async fn expired_blobs_are_gone_and_their_volume_is_dropped_in_every_datacenter(
     let is_written = async || {
         first = assign(&a, "?ttl=8s").await.unwrap_or_default();
         written = Instant::now();
-        // A write without a time to live uses that of the fid.
+        // The PUT has no `ttl` parameter, so the blob gets the TTL with which its fid (blob id) was assigned.
         put(&a, &first, "expires").await.is_ok_and(|status| status == StatusCode::CREATED)
             && has_ttl(&cluster, &first, 8000).unwrap_or(false)
     };

@@ -1,9 +1,10 @@
-//! A datacenter is destroyed under load and forgotten. The list of lost writes must match the clients' records exactly.
-//! An acknowledged write must exist if it is not listed and is older than the time that the command reports. Every
-//! listed key must have the older version that the list names. When the destroyed datacenter is started again, it
-//! refuses writes and reports the reason.
+//! A datacenter is destroyed under load, and removed with `meridian dc forget`. The command's list of lost writes must
+//! match the clients' records exactly. An acknowledged write must exist if it is not listed and is older than the time
+//! that the command reports. Every listed key must have the older version that the list names. When the destroyed
+//! datacenter is started again, it refuses writes and reports the reason.
 //!
-//! Its links are slow, so that entries arrive before their bytes. The expected result comes from the clients alone.
+//! The datacenter's links are slow, so that log entries arrive before the objects' bytes. The expected result is
+//! computed only from the clients' records.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -26,7 +27,7 @@ use tokio::task::JoinSet;
 const BUCKET: &str = "burnt";
 const SURVIVORS: [&str; 2] = ["dc-b", "dc-c"];
 const WRITERS: u64 = 4;
-/// Each writer overwrites its keys in turn.
+/// Number of keys per writer. A writer overwrites its keys in turn.
 const KEYS: u64 = 12;
 /// Pause between two writes of one writer.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -36,7 +37,8 @@ const DELAY: Duration = Duration::from_millis(60);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(400_000).expect("it is not 0");
 /// Minimum number of writes before the loss.
 const WRITES_MIN: u64 = 400;
-/// Stamps and the times of the test are read from the same clock, with a resolution of a millisecond.
+/// Tolerance for comparing the time of a write with a time that the cluster reports. Both come from the same clock, but
+/// have a resolution of a millisecond.
 const STAMP_MARGIN_MS: u64 = 2;
 /// How long the command and a start may take on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -53,8 +55,8 @@ fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
-/// Writes until its server is gone; returns the acknowledged writes of each key, and the key and number of the last
-/// write if its outcome is unknown.
+/// Writes until `stop` is set or its server is gone. Returns the acknowledged writes of each key. If the outcome of the
+/// last write is unknown, also returns its key and number.
 async fn write(
     s3: S3,
     writer: u64,
@@ -72,7 +74,7 @@ async fn write(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        tokio::time::sleep(PAUSE).await; // limits its rate
+        tokio::time::sleep(PAUSE).await;
     }
     (acknowledged, None)
 }
@@ -177,8 +179,7 @@ async fn objects_that_one_survivor_has_are_copied_to_another() -> Result<()> {
     Ok(())
 }
 
-/// dc-a reaches no other datacenter. It must refuse to forget one of them, because the third datacenter may still reach
-/// that one.
+/// dc-a is cut off from both other datacenters. It must refuse to forget dc-b, because dc-c may still reach dc-b.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_datacenter_without_links_gives_up_no_single_one() -> Result<()> {
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
@@ -251,7 +252,7 @@ async fn check(
         );
         let known = writes.iter().rfind(|write| write.ended_ms + STAMP_MARGIN_MS < known_until_ms);
         match listed.get(key) {
-            // Every write that the others know must exist, or be replaced by a later one.
+            // The key is not listed. It must have its last write from before `known_until_ms`, or a later one.
             None => {
                 let expected = known.map(|write| write.number);
                 ensure!(shown >= expected, "{key} is {shown:?}, and not in the list; {expected:?} is known");
@@ -281,7 +282,7 @@ async fn check(
     Ok(())
 }
 
-/// The datacenter is started again with its disk.
+/// Restarts the forgotten datacenter with its old disk. Checks that it refuses writes and still serves reads.
 async fn it_returns_without_writes(cluster: &mut Cluster) -> Result<()> {
     cluster.spawn("dc-a")?;
     let a = cluster.s3("dc-a");

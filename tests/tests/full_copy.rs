@@ -25,7 +25,7 @@ const WRITERS: usize = 24;
 const CUT: Duration = Duration::from_secs(180);
 /// Timeout until the full copy is done and all logs are applied, on a busy machine.
 const MERGED: Duration = Duration::from_secs(240);
-/// A copy takes some seconds over such a link.
+/// Bandwidth of the links during the full copy. It makes the copy take some seconds, so that the test can interrupt it.
 const SLOW_BYTES_PER_S: u64 = 40_000;
 const WAS_COPIED: &str = "a partition was copied from another datacenter";
 const IS_COPIED: &str = "the partition is copied";
@@ -69,7 +69,7 @@ async fn a_long_absence_is_merged_both_ways_and_no_delete_returns() -> Result<()
     put_all(&a, &old, "first").await?;
     linked.cluster.wait_replicated("dc-b,dc-c", &[])?;
 
-    // Both sides delete, overwrite and add, while the third datacenter is away.
+    // Cut dc-c off. Both sides of the cut then delete, overwrite and add objects.
     sever(linked.around("dc-c"));
     let (new_a, new_c) = (names("a", 0..1800), names("c", 0..1800));
     let (gone_a, gone_c) = (&old[..300], &old[300..600]);
@@ -88,7 +88,7 @@ async fn a_long_absence_is_merged_both_ways_and_no_delete_returns() -> Result<()
     )?;
     logged(&linked.cluster, &ALL, "a log is cut", CUT).await?;
 
-    // The copy begins over a slow link. Its destination is killed in the middle, and then its source.
+    // Start the full copy over slow links. While it runs, restart dc-c and then dc-a.
     for link in linked.around("dc-c") {
         link.heal();
         Direction::BOTH.into_iter().for_each(|way| link.set_rate(way, NonZeroU64::new(SLOW_BYTES_PER_S)));
@@ -126,7 +126,8 @@ async fn a_long_absence_is_merged_both_ways_and_no_delete_returns() -> Result<()
         }
     }
 
-    // From here on log replication is sufficient: a delete of one side reaches all, and the status shows no problem.
+    // Normal log replication must work again: a delete in dc-c reaches all datacenters, and the status shows no
+    // problem.
     let last = &old[900];
     c.delete(BUCKET, last).await?;
     for datacenter in ALL {

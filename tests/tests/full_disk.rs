@@ -1,5 +1,5 @@
-//! A disk that becomes full: a node accepts no more object data while everything else continues
-//! (full-disk-keeps-metadata), deletes free space, and nothing needs a restart by hand.
+//! Tests with a full disk. The node refuses new object data, but serves everything else (rule
+//! `full-disk-keeps-metadata`). Deletes free space, and the node recovers without a manual restart.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,13 +15,13 @@ use rustix::io::Errno;
 const BUCKET: &str = "full";
 /// Timeout until a node and the others notice that a disk is full, or has room again.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(60);
-/// Timeout that covers the longest read, seals, searches for deleted data and the return of its space, on a busy
-/// machine.
+/// Timeout until the space of deleted objects is free again, on a busy machine. The node first waits for reads in
+/// progress, seals the volumes, and searches them for deleted data.
 const RETURNED: Duration = Duration::from_secs(240);
 const WRITERS: usize = 8;
 const MIB: u64 = 1 << 20;
 
-/// A disk for this test; `None` where none can be made, which is printed.
+/// Creates a small disk for a test. If this machine can't, reports the test as skipped and returns `None`.
 fn small_disk(test: &str) -> Option<PowerDisk> {
     PowerDisk::create().map_err(|why| skipped(test, &why)).ok()
 }
@@ -32,7 +32,7 @@ fn fill(disk: &Path, name: &str, free_bytes: u64) -> Result<PathBuf> {
     let file = std::fs::File::create(&path)?;
     let stat = statvfs(disk)?;
     let mut taken = (stat.f_bavail * stat.f_frsize).checked_sub(free_bytes).context("too little free space")?;
-    // The file system needs some of the last blocks itself.
+    // The file system needs some of the free blocks itself, so ask for less until the allocation succeeds.
     while let Err(error) = fallocate(&file, FallocateFlags::empty(), 0, taken) {
         ensure!(error == Errno::NOSPC && taken > MIB, "fill {}: {error}", path.display());
         taken -= MIB;
@@ -102,8 +102,8 @@ async fn a_nearly_full_disk_rejects_uploads_and_serves_everything_else() -> Resu
     holds(&s3, &["kept", "more"]).await
 }
 
-/// Another program fills the disk. The node deletes its ballast file, which makes room for deletes. When that room is
-/// used up too, deletes wait.
+/// Another program fills the disk. The node then deletes its ballast, a file that only reserves space, to make room for
+/// deletes. When that room is used up too, deletes wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_completely_full_disk_serves_reads_and_continues_by_itself() -> Result<()> {
     let Some(disk) = small_disk("a completely full disk") else { return Ok(()) };
@@ -131,7 +131,9 @@ async fn a_completely_full_disk_serves_reads_and_continues_by_itself() -> Result
     let (deleted, made) = futures::join!(s3.delete(BUCKET, "second"), make_room);
     made?;
     if deleted.is_err() {
-        cluster.wait_ready().await?; // the store had run into the full disk, and the node starts again
+        // The delete failed because the metadata store hit the full disk. The node restarts itself, so wait for it and
+        // retry.
+        cluster.wait_ready().await?;
         s3.delete(BUCKET, "second").await?;
     }
     cluster.wait_ready().await?;
@@ -159,7 +161,8 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
     let (directory, logs) = (Some(disk.path().join("cluster")), Some(disk.outside()));
     let options = ClusterOptions { datacenters: 1, directory, logs, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
-    set_number(&cluster, "dc-a", "limits", "volume_size_mib", 16)?; // only full volumes return their space
+    // Only full volumes return their space, so use small volumes that fill up quickly.
+    set_number(&cluster, "dc-a", "limits", "volume_size_mib", 16)?;
     cluster.run().await?;
     let s3 = cluster.s3("dc-a");
     s3.create_bucket(BUCKET).await?;
@@ -251,7 +254,7 @@ async fn replication_to_a_full_disk_resumes_by_itself() -> Result<()> {
     reports(&cluster, "dc-b", "its disk is full").await?;
     let body = vec![7; 4 * MIB as usize];
     here.put(BUCKET, "new", body.clone()).await?;
-    // The object's metadata arrives, and the bytes are read in the other datacenter.
+    // dc-b receives the object's metadata but has no room for its bytes, so it serves the read from dc-a.
     let is_read = async || there.get(BUCKET, "new").await.is_ok_and(|found| found.is_some_and(|found| found == body));
     wait_until("a read of a missing copy", NOTICE_DEADLINE, is_read).await?;
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--timeout", "1s"];
@@ -276,13 +279,14 @@ async fn a_store_that_found_no_space_is_opened_again_in_place() -> Result<()> {
     let metadata = cluster.node_directory("dc-a").join("data/meta").canonicalize()?;
     let inject = "inject=write:error=ENOSPC:when=200";
     let words = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", "trace=write", "-e", inject];
-    // The next start writes to a log with one of these numbers.
+    // Inject the fault only into the store's write-ahead log. Its next file number is unknown, so list all likely ones.
     let logs = (1..200).flat_map(|number| ["-P".to_owned(), format!("{}/{number:06}.log", metadata.display())]);
     let words: Vec<String> = words.map(str::to_owned).into_iter().chain(logs).collect();
     cluster.set_wrapper(Some(("dc-a".to_owned(), words)));
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
-    let process = cluster.pid("dc-a"); // until now it may be the wrapper
+    // Read the process id only now. Before the node is ready, `pid` may return the id of strace.
+    let process = cluster.pid("dc-a");
 
     let mut written = Vec::new();
     let has_restarted = async || {
@@ -298,7 +302,7 @@ async fn a_store_that_found_no_space_is_opened_again_in_place() -> Result<()> {
     ensure!(cluster.pid("dc-a") == process, "the process was replaced");
     for key in &written {
         let mut found = None;
-        // The fault recurs after the same number of writes, and the node restarts again.
+        // Retry each read, because the fault recurs after the same number of writes and restarts the node again.
         let is_read = async || {
             found = s3.get(BUCKET, key).await.ok();
             found.is_some()

@@ -15,9 +15,10 @@ use tokio::net::TcpStream;
 
 const BUCKET: &str = "fuzzed";
 const REQUESTS: u64 = 5_000;
-/// Number of requests before memory is measured for the first time: caches and pools have then reached their size.
+/// Number of requests before memory is first measured. By then, caches and pools have reached their final size.
 const WARM_UP: u64 = 1_000;
-/// How long a request that may be incomplete is held open.
+/// How long to wait for a response before closing the sending side. The server may be waiting for the rest of an
+/// incomplete request.
 const READ_TIMEOUT: Duration = Duration::from_millis(40);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(90);
 /// Maximum growth of the server's resident memory during the test.
@@ -235,8 +236,8 @@ impl Fuzz<'_> {
         if !self.one_in(4) {
             headers.extend(self.signature(method, &uri, &headers, &body, is_s3).unwrap_or_default());
         }
-        // The length is never too large, because the server would only wait for its body timeout. If it is too small,
-        // the server parses the rest as another request.
+        // Never announce too large a length, because the server would just wait for its body timeout. With too small a
+        // length, the server parses the rest of the body as another request.
         let length = if self.one_in(20) { body.len() / 2 } else { body.len() };
         let mut text =
             format!("{method} {uri} HTTP/1.1\r\nhost: fuzz\r\nconnection: close\r\ncontent-length: {length}\r\n")
@@ -271,7 +272,7 @@ impl Fuzz<'_> {
         }
     }
 
-    /// `None` if no client could sign it.
+    /// Returns the headers that sign a request, or `None` if the request is too malformed to be signed.
     fn signature(
         &self,
         method: &str,
@@ -304,8 +305,8 @@ async fn ask(address: &str, request: &[u8]) -> Result<u16> {
         let _ = writing.write_all(request).await;
         let mut response = Vec::new();
         let mut reading = (&mut reading).take(1 << 20);
-        // Close the sending side only after a timeout, for a server that waits for more input. A server that is still
-        // processing the request would treat an earlier close as a disconnect.
+        // If no response arrives in time, the server may be waiting for more input, so close the sending side. Do not
+        // close it earlier: a server that is still processing the request would treat that as a disconnect.
         if tokio::time::timeout(READ_TIMEOUT, reading.read_to_end(&mut response)).await.is_err() {
             let _ = writing.shutdown().await;
             let _ = reading.read_to_end(&mut response).await;

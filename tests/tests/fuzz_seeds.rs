@@ -1,5 +1,5 @@
-//! Runs the seeds of the fuzz targets without the fuzzer: every input that ever caused a crash remains a test, even if
-//! `cargo fuzz` can't be installed.
+//! Runs the fuzz checks on their seed files, without the fuzzer. This keeps every input that ever caused a crash as a
+//! regression test, even where `cargo fuzz` can't be installed.
 
 use std::path::Path;
 
@@ -22,7 +22,8 @@ fn fuzz_targets_accept_every_seed() {
         let mut count = 0;
         for seed in std::fs::read_dir(seeds.join(target)).unwrap() {
             let path = seed.unwrap().path();
-            println!("{}", path.display()); // the last one printed is the one that fails
+            // If a check panics, the last path in the output is the seed that caused it.
+            println!("{}", path.display());
             check(&std::fs::read(path).unwrap());
             count += 1;
         }

@@ -1,5 +1,5 @@
-//! A bucket with a home: one datacenter accepts its writes, so that conditions hold across the cluster
-//! (home-takes-all-writes), with real processes and links that can be cut.
+//! Buckets with a home, which is the one datacenter that accepts their writes (rule `home-takes-all-writes`). This
+//! makes conditional writes atomic across the cluster. Uses real processes and links that can be cut.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -32,7 +32,9 @@ async fn start(home: &str) -> Result<LinkedCluster> {
 
 /// Sends a conditional PUT of one key from every datacenter at the same time, each with its own body.
 async fn race(all: &[S3], bucket: &str, key: &str, condition: (&str, &str)) -> Result<Vec<HttpResponse>> {
-    let word = if condition == ABSENT { "by" } else { "again by" }; // equal bytes would have the same ETag
+    // The If-Match race needs other bodies than the first race. Equal bytes would keep the ETag, so several writers
+    // could win.
+    let word = if condition == ABSENT { "by" } else { "again by" };
     let path = object_path(bucket, key);
     let puts = all.iter().enumerate().map(|(place, s3)| {
         let (path, headers) = (&path, [condition]);
@@ -56,7 +58,7 @@ async fn set_home(linked: &LinkedCluster, asked: &str, home: &str) -> Result<std
     command_at(&linked.cluster, asked, &["bucket", "set", BUCKET, "--home", home]).await
 }
 
-/// Moves the home; retries a move that had too little time to apply all logs.
+/// Moves the home, with retries. A move fails if the logs of the other datacenters are not applied in time.
 async fn moved_home(linked: &LinkedCluster, asked: &str, home: &str) -> Result<()> {
     let mut last = None;
     let moved = async || {
@@ -94,7 +96,7 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
         };
         let lost = responses.iter().filter(|response| response.status == StatusCode::PRECONDITION_FAILED);
         ensure!(lost.count() == 2, "round {round}: {responses:?}");
-        // The home has the write already, although the test waited for no link.
+        // The home accepted the write itself, so it has the object without any wait for replication.
         ensure!(b.get(BUCKET, &key).await? == Some(format!("by {winner}").into()), "round {round}");
         let etag = responses[winner].header("etag").context("an ETag")?.to_owned();
         let swapped = winners(&race(&all, BUCKET, &key, ("if-match", &etag)).await?);
@@ -103,7 +105,7 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
     }
     ensure!(doubles > 0, "a bucket without a home had one winner each time: this test shows nothing");
 
-    // Other changes of the bucket are forwarded too.
+    // Other changes of the bucket are forwarded to the home too.
     let tags = "<Tagging><TagSet><Tag><Key>k</Key><Value>v</Value></Tag></TagSet></Tagging>";
     a.call(Method::PUT, &format!("{}?tagging", object_path(BUCKET, "race 0")), &[], tags).await?.ok()?;
     let source = format!("/{PLAIN}/race 0");
@@ -120,7 +122,8 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
     let deleted = c.call(Method::POST, &format!("/{BUCKET}?delete"), &[("content-md5", &md5)], delete).await?.ok()?;
     ensure!(deleted.elements("DeleteMarker").len() == 2, "{}", deleted.text());
     ensure!(b.get(BUCKET, "race 1").await?.is_none());
-    // An upload can begin anywhere and belongs to the home, and its Complete competes like any write.
+    // A multipart upload can begin in any datacenter, but belongs to the home. Its completion is checked against
+    // conditions like any other write.
     let path = object_path(BUCKET, "parts");
     let began = a.call(Method::POST, &format!("{path}?uploads"), &[], "").await?.ok()?;
     let upload = began.elements("UploadId").pop().context("an upload")?;
@@ -173,7 +176,8 @@ async fn an_unreachable_home_allows_reads_but_no_writes_or_moves() -> Result<()>
     b.put(BUCKET, "cut", "at home").await?;
 
     linked.heal();
-    // The failed move froze the bucket. The freeze is lifted in every datacenter that set it.
+    // The failed move blocked writes to the bucket (a write freeze). After the heal, every datacenter must lift its
+    // freeze.
     let path = object_path(BUCKET, "healed");
     wait_until("a forwarded write", Duration::from_secs(60), async || {
         let put = a.call(Method::PUT, &path, &[], "x").await;
@@ -185,8 +189,8 @@ async fn an_unreachable_home_allows_reads_but_no_writes_or_moves() -> Result<()>
     Ok(())
 }
 
-/// Clients in all datacenters create new keys while the home moves, is removed and is set again: two clients never
-/// create the same key.
+/// Clients in all datacenters race to create new keys while the home moves repeatedly. No key may be created by two
+/// clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_moving_home_is_never_in_two_datacenters() -> Result<()> {
     let linked = start("dc-b").await?;
@@ -234,7 +238,7 @@ async fn a_moving_home_is_never_in_two_datacenters() -> Result<()> {
             let found = s3.get(BUCKET, key).await?;
             ensure!(
                 found.as_deref() == Some(body.as_bytes()),
-                "{datacenter} shows {found:?} of {key}, expected is {body}"
+                "{datacenter} returns {found:?} for {key}, expected {body}"
             );
         }
     }
@@ -323,8 +327,8 @@ async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> 
     let wanted: Vec<String> = ALL.iter().flat_map(|at| (0..6).map(move |round| format!("{at}/{round}"))).collect();
     ensure!(words == wanted, "the journal has {text}");
 
-    // Only the link for the log is cut. The write succeeds in the home, and its response waits for replication for a
-    // limited time.
+    // Cut only the link over which dc-a pulls the log of the home. A forwarded write must still succeed, because its
+    // response waits for replication only for a limited time.
     let log = linked.asks("dc-a", "dc-b").next().context("a link for calls")?;
     log.cut();
     log.reset();

@@ -59,7 +59,7 @@ async fn users_of_an_account_have_their_permissions_in_every_datacenter() -> Res
     assert_eq!(refused(&iam, "GetUser", &[("UserName", "nobody")]).await?, said(404, "NoSuchEntity"));
     let bob = key_of(&cluster, "dc-a", &iam, "bob").await?;
     let status = async |s3: &S3, method, path: &str| anyhow::Ok(s3.call(method, path, &[], Bytes::new()).await?.status);
-    assert_eq!(status(&bob, Method::GET, "/anns-bucket/key").await?, StatusCode::FORBIDDEN, "no policy, no right");
+    assert_eq!(status(&bob, Method::GET, "/anns-bucket/key").await?, StatusCode::FORBIDDEN, "allowed without a policy");
     assert_eq!(status(&bob, Method::PUT, "/bobs-bucket").await?, StatusCode::FORBIDDEN);
 
     let policy = [("UserName", "Bob"), ("PolicyName", "all"), ("PolicyDocument", ALLOW_ALL_S3)];
@@ -121,7 +121,7 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     assert_eq!(group.elements("UserName"), ["bob"]);
     assert_eq!(refused(&iam, "DeleteGroup", &[("GroupName", "ops")]).await?, said(409, "DeleteConflict"));
 
-    // A policy of the account, attached to the user; it can't be deleted while it is attached.
+    // Attach a managed policy to the user. It can't be deleted while it is attached.
     let made = iam.action("CreatePolicy", &[("PolicyName", "all"), ("PolicyDocument", ALLOW_ALL_S3)]).await?.ok()?;
     let arn = made.elements("Arn").remove(0);
     assert_eq!(arn, "arn:aws:iam::ann-id:policy/all");
@@ -171,7 +171,7 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     admin.action("PutUserPolicy", &policy).await?.ok()?;
     assert_eq!(eves.action("ListUserPolicies", &[("UserName", "eve")]).await?.ok()?.elements("member"), ["all"]);
 
-    // Pages, and invalid signatures.
+    // Listings are paginated, and invalid signatures are refused.
     for name in ["carl", "dora"] {
         iam.action("CreateUser", &[("UserName", name), ("Path", "/x/")]).await?.ok()?;
     }
@@ -188,7 +188,7 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     assert_eq!(refused(&wrong, "ListUsers", &[]).await?, said(403, "SignatureDoesNotMatch"));
     let unknown = client(&cluster, "dc-a", "NOKEY", "x")?.for_service("iam");
     assert_eq!(refused(&unknown, "ListUsers", &[]).await?, said(403, "InvalidClientTokenId"));
-    assert_eq!(refused(&ann, "ListUsers", &[]).await?, said(403, "SignatureDoesNotMatch"), "signed for s3");
+    assert_eq!(refused(&ann, "ListUsers", &[]).await?, said(403, "SignatureDoesNotMatch"), "wrong signing service");
     assert_eq!(refused(&iam, "Fly", &[]).await?, said(400, "InvalidAction"));
     assert_eq!(refused(&iam, "AssumeRoleWithWebIdentity", &[]).await?, said(501, "NotImplemented"));
     let caller = bob.for_service("sts").action("GetCallerIdentity", &[]).await?.ok()?;
@@ -270,7 +270,7 @@ async fn trusted_users_assume_a_role_whose_session_is_valid_everywhere() -> Resu
     assert_eq!(narrowed.call(Method::GET, "/anns-bucket/key").await?, said(403, "AccessDenied"));
     assert_eq!(narrowed.call(Method::PUT, "/anns-bucket/new").await?, said(403, "AccessDenied"));
 
-    // A session of the user itself has the user's permissions: none here.
+    // A session from GetSessionToken has the user's own permissions, and bob has none.
     let own = bob.for_service("sts").action("GetSessionToken", &[]).await?.ok()?;
     let own = SessionClient::of(&cluster, "dc-a", &own)?;
     assert_eq!(own.call(Method::GET, "/anns-bucket/key").await?, said(403, "AccessDenied"));

@@ -1,6 +1,6 @@
-//! Buckets move from another store while clients use them: nothing is missing, nothing that clients wrote here is
-//! changed, and after the cut-over the other store can be destroyed. The other store is a cluster of Meridian;
-//! tests/clients/test_import.py has MinIO, SeaweedFS and Garage.
+//! Imports buckets from another store while clients use them. No object may be missing, and the import must not
+//! overwrite what clients wrote to the new cluster. After the cut-over, the other store can be destroyed. Here the
+//! other store is a second Meridian cluster; tests/clients/test_import.py covers MinIO, SeaweedFS and Garage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ fn json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// The arguments of a command that names a source.
+/// Appends the endpoint and keys of the import's source to the arguments of a command.
 fn source_words<'w>(words: &[&'w str], endpoint: &'w str, keys: (&'w str, &'w str)) -> Vec<&'w str> {
     let source = ["--from", endpoint, "--access-key", keys.0, "--secret-key", keys.1];
     [words, &source].concat()
@@ -51,7 +51,7 @@ async fn get(s3: &S3, bucket: &str, key: &str) -> Result<HttpResponse> {
     s3.call(Method::GET, &object_path(bucket, key), &[], Bytes::new()).await
 }
 
-/// Versions and delete markers of a bucket, in their order: key, ETag or nothing, and time.
+/// One line per version or delete marker, in listing order: key, ETag (empty for a marker), time and `IsLatest`.
 async fn versions(s3: &S3, bucket: &str) -> Result<Vec<String>> {
     let listed = s3.call(Method::GET, &format!("/{bucket}?versions"), &[], Bytes::new()).await?.ok()?.text();
     let entries = listed.split("<Key>").skip(1).map(|entry| {
@@ -105,7 +105,7 @@ async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
     a.put("plain", "k/001", "written here").await?;
     b.delete("plain", "k/002").await?;
     let taken = a.call(Method::PUT, "/plain/k/003", &[("if-none-match", "*")], "x").await?;
-    assert_eq!(taken.status, StatusCode::PRECONDITION_FAILED, "the key exists in the old store");
+    assert_eq!(taken.status, StatusCode::PRECONDITION_FAILED, "the old store's key was ignored");
     there.put("plain", "k/004", "changed there").await?;
     assert_eq!(get(&a, "plain", "k/004").await?.ok()?.text(), "changed there");
 
@@ -204,7 +204,8 @@ async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()>
     let mut new = Cluster::start(options).await?;
     let there = old.s3("dc-a");
     there.create_bucket("large").await?;
-    there.call(Method::PUT, "/large?versioning", &[], ENABLED).await?.ok()?; // so that a second copy would be listed
+    // With versioning, an object that is imported twice shows up as a duplicate version.
+    there.call(Method::PUT, "/large?versioning", &[], ENABLED).await?.ok()?;
     for number in 0..OBJECTS {
         there.put("large", &format!("{number:03}"), vec![number as u8; SIZE]).await?;
     }
@@ -248,11 +249,11 @@ async fn an_import_ends_without_a_lost_source() -> Result<()> {
     }
     wait_until_imports_are_known(&new).await?;
     let (endpoint, keys) = (there.endpoint().to_owned(), old.keys());
-    // Importing one object takes a quarter of an hour, but reads are not slowed down.
+    // At this bandwidth, importing one object takes a quarter of an hour. The limit does not apply to reads by clients.
     json(&new, &source_words(&["import", "start", NAME, "--bandwidth", "1KiB"], &endpoint, keys))?;
     assert_eq!(here.get("lost", "a").await?.map(|body| body.len()), Some(1 << 20));
     old.kill_all()?;
-    assert_eq!(get(&here, "lost", "b").await?.status, StatusCode::SERVICE_UNAVAILABLE, "the source may have it");
+    assert_eq!(get(&here, "lost", "b").await?.status, StatusCode::SERVICE_UNAVAILABLE, "the source is down");
     let ended = json(&new, &["import", "cut-over", NAME, "--without-source"])?;
     assert_eq!(ended["state"], "finished", "{ended:#}");
     assert_eq!(here.list("lost", "").await?.len(), 1);

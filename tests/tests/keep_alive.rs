@@ -1,4 +1,5 @@
-//! Copies and completed uploads whose response begins before their result is known.
+//! Long copies and multipart completions start their response before the result is known, and send spaces to keep the
+//! connection alive.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;

@@ -1,5 +1,6 @@
-//! Tests that depend on time: how fast clients are served and writes replicated while other datacenters are far away or
-//! frozen, and that a booting node compares its clock with its peers before it serves.
+//! Tests that measure time. They check how fast clients are served and writes are replicated while other datacenters
+//! are far away or frozen. They also check that a starting node compares its clock with its peers before it accepts
+//! writes.
 //! Runs alone, because other load would distort the results.
 //!
 //! Real processes; traffic between datacenters passes through proxies (`LinkedCluster`).
@@ -23,7 +24,7 @@ const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 
 /// The tests run one at a time.
 static MACHINE: Mutex<()> = Mutex::const_new(());
 
-/// Whether this is the long form. Nothing else runs on the machine then, so the strict limits apply.
+/// Whether `MERIDIAN_TEST_FULL` is set. Nothing else runs on the machine then, so the strict limits apply.
 fn is_long_form() -> bool {
     std::env::var_os("MERIDIAN_TEST_FULL").is_some()
 }
@@ -50,7 +51,8 @@ async fn a_frozen_datacenter_does_not_slow_others_and_catches_up() -> Result<()>
 
     let plan = TrafficPlan { clients_per_datacenter: 3, ..PLAN };
     let traffic = Traffic::start(cluster, &["dc-b"], plan, &journal, &random);
-    served(&traffic, &journal, 100).await?; // connections are open, caches are warm
+    // Warm up connections and caches before measuring.
+    served(&traffic, &journal, 100).await?;
     let began = Instant::now();
     served(&traffic, &journal, MEASURED).await?;
     let frozen = Instant::now();
@@ -123,8 +125,8 @@ async fn visible_after(a: &S3, b: &S3, round: usize) -> Result<(Duration, Durati
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_visible_in_other_datacenters_soon_at_20_ms_rtt() -> Result<()> {
     const P99_MAX: Duration = Duration::from_millis(500);
-    // The strict limit applies where nothing else runs; beside other work, the test only detects gross delays: a lost
-    // pull request, or replication that waits for a timer.
+    // The strict limit applies only if nothing else runs. On a shared machine, the test detects only gross delays, such
+    // as a lost replication request, or replication that waits for a timer.
     let p50_max = Duration::from_millis(if is_long_form() { 50 } else { 100 });
 
     let _machine = MACHINE.lock().await;
@@ -134,7 +136,7 @@ async fn writes_are_visible_in_other_datacenters_soon_at_20_ms_rtt() -> Result<(
     }
     let (a, b) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"));
     let mut measured = Vec::new();
-    // A stalled machine spoils one round, but such a bug would spoil all of them.
+    // Try several rounds. A stalled machine spoils only one of them, but a real delay in replication spoils all.
     for round in 0..if is_long_form() { 1 } else { 3 } {
         let (p50, p99) = visible_after(&a, &b, round).await?;
         if p50 < p50_max && p99 < P99_MAX {
@@ -158,7 +160,8 @@ async fn a_node_started_with_a_fast_clock_accepts_no_writes_until_corrected() ->
     cluster.spawn("dc-a")?;
     let serves_reads = async || a.list(BUCKET, "").await.is_ok();
     wait_until("dc-a serving reads", CONVERGE_DEADLINE, serves_reads).await?;
-    // The node has compared its clock before it issues a stamp: the very first write is refused, with the reason.
+    // The node compares its clock with its peers before it issues a timestamp. So even the first write is refused, with
+    // the reason.
     let refused = a.call(http::Method::PUT, &format!("/{BUCKET}/from-a"), &[], "ahead").await?;
     ensure!(refused.status == 503 && refused.text().contains("peers disagree"), "{refused:?}");
     b.put(BUCKET, "from-b", "right").await?;

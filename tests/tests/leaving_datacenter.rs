@@ -11,7 +11,7 @@ use serde_json::Value;
 
 const BUCKET: &str = "moving";
 const OBJECTS: usize = 60;
-/// Limits the rate of the client that writes until the datacenter refuses.
+/// Pause between two writes of the client that keeps writing until dc-a refuses.
 const PAUSE: Duration = Duration::from_millis(20);
 
 fn body(datacenter: &str, index: usize) -> Bytes {
@@ -20,7 +20,8 @@ fn body(datacenter: &str, index: usize) -> Bytes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_is_stored_elsewhere_when_a_datacenter_has_left() -> Result<()> {
-    // One copy elsewhere: some objects of the others are mirrored only in the one that leaves.
+    // With replica code 100, each object has one remote copy. So some objects of dc-b and dc-c are mirrored only in
+    // dc-a, which leaves.
     let mut cluster = Cluster::start(ClusterOptions { code: Some("100"), ..ClusterOptions::new(Shape::Nodes) }).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     replicate(&cluster, "dc-b", &ALL, &ALL).await?;

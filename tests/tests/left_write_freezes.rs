@@ -1,6 +1,7 @@
-//! The coordinator crashes while it deletes a bucket or sets its home. If it had committed nothing, all datacenters
-//! lift their write freezes by themselves. Otherwise they apply its decision (freeze-bucket-everywhere,
-//! home-takes-all-writes). Real processes.
+//! To delete a bucket or set its home, one datacenter (the coordinator) first blocks writes to the bucket everywhere: a
+//! write freeze. These tests crash the coordinator in the middle, with real processes. If it had committed nothing, all
+//! datacenters lift their freezes by themselves. Otherwise they apply its decision (rules `freeze-bucket-everywhere`
+//! and `home-takes-all-writes`).
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ const COORDINATOR: &str = "dc-a";
 /// Long enough for a restart and a few requests on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Starts a cluster with a bucket whose coordinator will stop at `place`; also returns the file that appears when it
-/// has stopped.
+/// Starts a cluster with a bucket. The coordinator will pause when it reaches the stop point `place` in its code. Also
+/// returns the path of the file that it creates at that point.
 async fn start(place: &str) -> Result<(Cluster, std::path::PathBuf)> {
     let mut cluster = Cluster::create(ClusterOptions::new(Shape::Nodes))?;
     let held = cluster.node_directory(COORDINATOR).join("held");

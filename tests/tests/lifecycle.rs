@@ -1,4 +1,5 @@
-//! Lifecycle rules with days of two seconds: exactly what is due expires, in every datacenter.
+//! Lifecycle rules, with a day shortened to two seconds. Everything that is due must expire in every datacenter, and
+//! nothing else.
 
 use std::time::Duration;
 
@@ -85,7 +86,8 @@ async fn versions_expire_once_across_datacenters_and_locked_ones_remain() -> Res
     let until = [
         ("x-amz-object-lock-mode", "GOVERNANCE"),
         ("x-amz-object-lock-retain-until-date", "2100-01-01T00:00:00Z"),
-        ("content-md5", "xMpCOKC5I4INzFCab3WEmw=="), // of "1"
+        // An upload with a retention needs a digest. This is the MD5 of "1".
+        ("content-md5", "xMpCOKC5I4INzFCab3WEmw=="),
     ];
     a.call(Method::PUT, "/versioned/locked", &until, "1").await?.ok()?;
     put(&a, "/versioned/locked", "2").await?;
@@ -102,7 +104,8 @@ async fn versions_expire_once_across_datacenters_and_locked_ones_remain() -> Res
             .await?;
     }
 
-    // Noncurrent versions are removed, except the locked one; then the delete marker that has no other versions.
+    // Noncurrent versions are removed, except the locked one. Then the delete marker without remaining versions is
+    // removed too.
     let remove = rules(&format!(
         "<Rule><ID>x</ID><Filter/>{ON}<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>\
          </NoncurrentVersionExpiration>\

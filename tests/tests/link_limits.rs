@@ -88,7 +88,8 @@ async fn wait_times_out_for_an_unresponsive_datacenter_and_reports_the_link() ->
         ensure!(quickest <= Duration::from_secs(timeout) + GRACE, "{quickest:?} for a time-out of {timeout} s");
     }
     linked.heal();
-    // Connections in the blackhole stay silent until their keep-alive ends them.
+    // This may take a while: connections opened during the blackhole stay silent until their keep-alive timeout closes
+    // them.
     reaches(cluster, "dc-b,dc-c").await
 }
 
@@ -103,7 +104,8 @@ async fn wait_retries_a_request_lost_with_its_connection() -> Result<()> {
         Direction::BOTH.into_iter().for_each(|direction| link.set_delay(direction, DELAY));
     }
     let breaks = async {
-        tokio::time::sleep(DELAY + DELAY / 4).await; // the request or its response is in transit
+        // Reset the links while the request or its response is in transit.
+        tokio::time::sleep(DELAY + DELAY / 4).await;
         linked.between("dc-a", "dc-b").for_each(LinkControl::reset);
     };
     let (output, ()) = tokio::join!(wait(cluster, "dc-b", "dc-a", "30s"), breaks);
@@ -112,7 +114,8 @@ async fn wait_retries_a_request_lost_with_its_connection() -> Result<()> {
     Ok(())
 }
 
-/// At first the request for the origin's current position fails, and then the request for the destination's progress.
+/// `replication wait` asks the origin for its current position, and the destination for its progress. The first round
+/// interrupts the former request, and the second round the latter.
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_succeeds_over_a_repeatedly_interrupted_link() -> Result<()> {
     const BREAKS: u32 = 40;
@@ -150,7 +153,7 @@ async fn a_node_stops_immediately_despite_pending_long_polls() -> Result<()> {
     cluster.stop("dc-a").context("stop dc-a")?;
     let took = began.elapsed();
     println!("stopped in {took:?}");
-    ensure!(took <= STOP_MAX, "it took {took:?}");
+    ensure!(took <= STOP_MAX, "stopping the node took {took:?}");
     ensure!(!cluster.log("dc-a").contains("did not end in time"), "{}", cluster.log("dc-a"));
     Ok(())
 }

@@ -1,5 +1,6 @@
-//! Buckets with a loss budget (`loss-within-budget`), with real processes, links that stall, and a datacenter that is
-//! killed. The time between the oldest and the newest acknowledged write that is lost must not exceed the budget.
+//! Buckets with a loss budget, which limits the time span of writes that may be lost with a datacenter (rule
+//! `loss-within-budget`). The tests stall links and kill a datacenter, with real processes. The time between the oldest
+//! and the newest acknowledged write that is lost must not exceed the budget.
 //!
 //! `MERIDIAN_TEST_FULL=1` kills the datacenter 20 times.
 
@@ -23,9 +24,10 @@ const GUARDED: &str = "guarded";
 const PLAIN: &str = "plain";
 const WRITERS: u64 = 3;
 const BUDGET_MS: u64 = 2_000;
-/// Stamps and the times of the test are read from the same clock, with a resolution of a millisecond.
+/// Tolerance for comparing the times of the test with the cluster's timestamps. Both come from the same clock, but have
+/// a resolution of a millisecond.
 const MARGIN_MS: u64 = 5;
-/// More concurrent reads would be refused, which would look like a loss.
+/// Limit of concurrent reads. A node would refuse more, and a refused read would look like a lost write.
 const READS_AT_ONCE: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -78,7 +80,7 @@ async fn write(s3: S3, bucket: &'static str, prefix: String, stop: Arc<AtomicBoo
             Ok(_) => {}
             Err(_) => break,
         }
-        tokio::time::sleep(Duration::from_millis(5)).await; // limits its rate
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
     acknowledged
 }
@@ -172,7 +174,7 @@ async fn until_state(linked: &LinkedCluster, wanted: &str) -> Result<Value> {
         last["state"] == wanted
     };
     let waited = wait_until(wanted, DEADLINE, reached).await;
-    waited.with_context(|| format!("the last one was {last}"))?;
+    waited.with_context(|| format!("the last budget status was {last}"))?;
     Ok(last)
 }
 
@@ -219,8 +221,8 @@ async fn a_budget_decides_what_happens_when_no_other_datacenter_is_reachable() -
     Ok(())
 }
 
-/// The parts of an upload are stored under a replica code without other datacenters. The other datacenters can
-/// therefore be fully caught up without having the parts.
+/// The parts are uploaded under replica code 000, so they are never mirrored. The other datacenter can be fully caught
+/// up without having them. Completing the upload under a loss budget must therefore fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn parts_that_only_this_datacenter_stores_are_not_within_a_budget() -> Result<()> {
     let linked = start().await?;

@@ -1,8 +1,8 @@
-//! A datacenter is permanently lost under load: the acknowledged writes that the others do not have are a subset of
-//! what the last status before the loss had shown as missing there (promise 6, checker C12).
+//! A datacenter is permanently lost under load. Every acknowledged write that the survivors do not have must have been
+//! shown as not replicated in the last status before the loss (promise 6, checker C12).
 //!
-//! Its links are slow, so that there are writes to lose. The expected result does not depend on its disks: the test
-//! knows what was acknowledged and when, and checks what each survivor has on its own.
+//! The datacenter's links are slow, so that there are writes to lose. The test never inspects its disks. It records
+//! what was acknowledged and when, and checks what each survivor has on its own.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ const DELAY: Duration = Duration::from_millis(150);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(100_000).expect("it is not 0");
 /// Minimum number of writes before the loss.
 const WRITES_MIN: u64 = 400;
-/// Stamps and the times of the test are read from the same clock, with a resolution of a millisecond.
+/// Tolerance for comparing the time of a write with a watermark. Both come from the same clock, but have a resolution
+/// of a millisecond.
 const STAMP_MARGIN_MS: u64 = 2;
 /// Concurrent GETs at one survivor. The number is high, because each GET that finds an entry without its bytes waits
 /// for unreachable datacenters.
@@ -48,7 +49,7 @@ struct Write {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     Whole,
-    /// The entry without its bytes.
+    /// The survivor has the object's metadata, but not its bytes.
     EntryOnly,
     Nothing,
 }
@@ -76,7 +77,7 @@ async fn write(s3: S3, number: u64, random: Random, stop: Arc<AtomicBool>, count
         }
         acknowledged.push(Write { key, number: round, size, ended_ms: unix_ms() });
         counted.fetch_add(1, Ordering::Relaxed);
-        tokio::time::sleep(PAUSE).await; // limits its rate
+        tokio::time::sleep(PAUSE).await;
     }
     acknowledged
 }
@@ -163,9 +164,9 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
     stop.store(true, Ordering::Relaxed);
     let mut writes: Vec<Write> = writers.join_all().await.into_iter().flatten().collect();
     writes.sort_by_key(|write| write.ended_ms);
-    ensure!(last.len() == 2, "no request was served");
+    ensure!(last.len() == 2, "no status request succeeded before the kill");
 
-    // Once both report the links as down, nothing from the lost datacenter is in transit any more.
+    // Once both survivors report their link from dc-a as down, nothing from dc-a is in transit any more.
     let cluster = &linked.cluster;
     let over = async || {
         let Ok(screen) = ReplicationScreen::of(cluster, "dc-b").await else { return false };
@@ -174,7 +175,8 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
     wait_until("dc-a being shown as down", CONVERGE_DEADLINE, over).await?;
     replicate(cluster, "dc-b", &SURVIVORS, &SURVIVORS).await?;
     last.push(ask(cluster, "dc-c").await?);
-    sever(linked.between("dc-b", "dc-c")); // isolates both survivors
+    // Isolate the survivors from each other, so that each can serve only the bytes that it stores itself.
+    sever(linked.between("dc-b", "dc-c"));
     let (b, c) = (cluster.s3("dc-b"), cluster.s3("dc-c"));
     let (in_b, in_c) = tokio::try_join!(found_alone(&b, &writes), found_alone(&c, &writes))?;
     let survivors = [("dc-b", in_b), ("dc-c", in_c)];
@@ -203,8 +205,8 @@ fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> R
     ensure!(!lost.is_empty(), "nothing was lost: the links were not slow enough to show anything");
     let known: Vec<&&Write> = lost.iter().filter(|write| write.ended_ms < shown.at_ms).collect();
     let (count, bytes) = (known.len(), known.iter().map(|write| write.size).sum::<u64>());
-    // After the loss, the status is based on the last report of dc-a, if one arrived over the slow link, and is marked
-    // as stale.
+    // After the loss, the status shows the last report of dc-a and marks it as stale. The row is missing if no report
+    // got through the slow link.
     let exposure = shown.screen.exposure("dc-a").ok();
     ensure!(exposure.is_some() || shown.asked == "dc-c", "the status has no exposure row for dc-a");
     if let Some(exposure) = exposure.as_ref().filter(|exposure| !exposure.stale) {

@@ -17,14 +17,14 @@ const BUCKET: &str = "many";
 const DATACENTERS: [&str; 2] = ["dc-a", "dc-b"];
 /// The default limit of file descriptors in a shell.
 const DESCRIPTORS: usize = 1024;
-/// More than half of a volume of 1 MiB. The append of a second object fails, so each object gets a volume of its own.
+/// More than half of a 1 MiB volume. A second object does not fit, so each object gets a volume of its own.
 const OBJECT_SIZE: usize = 530 << 10;
 const WRITES_AT_ONCE: usize = 2;
 /// Timeout of a write, including its retries.
 const WRITTEN: Duration = Duration::from_secs(30);
-/// The unit of times in /proc, on every Linux.
+/// Clock ticks per second in /proc. The value is the same on every Linux system.
 const TICKS_PER_S: u64 = 100;
-/// How long the processor time is measured.
+/// How long the CPU usage of an idle node is measured.
 const REST: Duration = Duration::from_secs(20);
 
 /// Size in bytes of the small objects, which put load only on the index.
@@ -58,13 +58,13 @@ fn console_size() -> (usize, Duration) {
     if is_full { (1_000_000, Duration::from_millis(200)) } else { (2_000, Duration::from_secs(2)) }
 }
 
-/// The number of volumes, and the share of a core that an idle node may use, in percent. The design promises this
-/// share. In a short run with the test build, most of it is the cost of an empty node.
+/// The number of volumes, and the percentage of a core that an idle node may use. The design promises 3 %. A short run
+/// allows more, because in the test build even an empty node uses most of that allowance.
 fn size() -> (usize, f64) {
     if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { (10_000, 3.0) } else { (560, 25.0) }
 }
 
-/// A program that runs the binary under test with few descriptors; it can't raise the limit again.
+/// Writes a script that runs the binary under test with a hard limit of `DESCRIPTORS` open files.
 fn limited(directory: &Path) -> Result<std::path::PathBuf> {
     let path = directory.join("meridian");
     let script = format!("#!/bin/sh\nulimit -n {DESCRIPTORS}\nexec '{}' \"$@\"\n", program().display());
@@ -170,7 +170,7 @@ async fn more_volumes_than_descriptors_are_written_mirrored_and_cheap_at_rest() 
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     use_console(&cluster, allowed).await?;
 
-    // All volumes are opened again.
+    // Restart both nodes, so that they must open all volumes again within the descriptor limit.
     for datacenter in DATACENTERS {
         cluster.kill(datacenter)?;
         cluster.spawn(datacenter)?;

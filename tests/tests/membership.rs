@@ -1,4 +1,4 @@
-//! A datacenter that changes its nodes while clients work: one is replaced, some are added, some are removed.
+//! Changes the nodes of a datacenter while clients work: nodes are replaced, added, drained and removed.
 //!
 //! `MERIDIAN_TEST_FULL=1` uses 16 clients, 16 partitions and volumes of 64 MiB, and limits the retries of clients. It
 //! needs 20 GB of disk, and a machine that does nothing else.
@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 const BUCKET: &str = "kept";
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(400);
-/// Objects that each client writes repeatedly, so that the amount of data is bounded.
+/// Number of keys per client. A client overwrites them repeatedly, so the amount of data is bounded.
 const KEYS: usize = 60;
-/// A client's pause between two requests: the test is about moves, and not about speed.
+/// A client's pause between two requests. It keeps the load low, because the test checks data movement, not speed.
 const PAUSE: Duration = Duration::from_millis(60);
 /// How long a client retries a write.
 const WRITE_PATIENCE: Duration = Duration::from_secs(20);
@@ -141,7 +141,7 @@ async fn read_all(cluster: &Cluster, node: &str, written: &BTreeMap<usize, usize
     Ok(())
 }
 
-/// The volumes on each node of a datacenter, with their bytes.
+/// The size of each volume data file, by node and file name.
 fn files(cluster: &Cluster, nodes: &[&str]) -> Result<BTreeMap<(String, String), u64>> {
     let mut files = BTreeMap::new();
     for node in nodes {
@@ -221,7 +221,8 @@ fn prepare(datacenters: u16, size: &Size) -> Result<Cluster> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_replaced_while_clients_work() -> Result<()> {
     let size = size();
-    let size = Size { large_objects: size.large_objects / 4, ..size }; // each object is stored three times
+    // Use fewer objects, because the three datacenters each store a copy.
+    let size = Size { large_objects: size.large_objects / 4, ..size };
     let mut cluster = prepare(3, &size)?;
     cluster.run().await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
@@ -291,7 +292,7 @@ async fn a_drained_node_gives_away_its_volumes_and_mirrors() -> Result<()> {
     }
     cluster.wait_replicated("dc-a,dc-b", &[])?;
     let held = files(&cluster, &["dc-a-2"])?;
-    // The last byte of a volume's id is its datacenter.
+    // The lowest byte of a volume id is the id of the datacenter that owns the volume.
     let datacenter_of = |(_, name): &(String, String)| Some(name.split('-').next()?.parse::<u32>().ok()? & 0xff);
     let owners: BTreeSet<u32> = held.keys().filter_map(datacenter_of).collect();
     ensure!(owners == [1, 2].into(), "dc-a-2 must hold both volumes and mirrors: {held:?}");
@@ -306,7 +307,7 @@ async fn a_drained_node_gives_away_its_volumes_and_mirrors() -> Result<()> {
     read_all(&cluster, "dc-a-2", &written).await
 }
 
-/// Counts that differ by less than this percentage are balanced.
+/// Counts are balanced if they are within this percentage of their mean.
 const PERCENT: u64 = 15;
 
 /// Whether all counts are within 15 % of their mean, or less than one away from it.

@@ -193,7 +193,8 @@ async fn mounts_see_each_other_and_survive_their_datacenter() -> Result<()> {
             OpenOptions::new().append(true).open(mount)?.write_all(text.as_bytes())?;
         }
         assert_eq!(fs::read_to_string(second.join("f"))?, "one two three");
-        // A lock of one mount excludes the other (fcntl, through Python, which every machine of the tests has).
+        // A lock through one mount excludes the other mount. Python calls fcntl here, because every test machine has
+        // it.
         let take = "import fcntl,sys\nf=open(sys.argv[1],'r+')\nfcntl.lockf(f,fcntl.LOCK_EX|fcntl.LOCK_NB)\n";
         let hold = format!("{take}print('held',flush=True)\nsys.stdin.read()");
         let mut holder = Command::new("python3")
@@ -235,9 +236,9 @@ fn memory(process: u32) -> Result<usize> {
     Ok(line.trim().trim_end_matches(" kB").parse::<usize>()? << 10)
 }
 
-/// Writes pieces of one MiB, and prints a line for each. The writers are separate processes. If the test process had
-/// their files open, restarting the store would block: the new process closes its inherited descriptors, and a close
-/// waits until the file is stored.
+/// A Python program that writes pieces of one MiB, and prints a line for each. The writers must be separate processes.
+/// If the test process had their files open, a restarted Meridian process would inherit the descriptors and close them.
+/// Each close waits until the file is stored, so the restart would hang.
 const WRITER: &str = "\
 import os, sys
 path, first, count = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
@@ -292,7 +293,7 @@ async fn writers_wait_while_the_store_is_down() -> Result<()> {
         tokio::time::sleep(Duration::from_millis(200)).await;
         ensure!(written.load(Ordering::Relaxed) <= last, "writers did not block while the store was down");
         let used = memory(mount.process.id())?.saturating_sub(before);
-        // The write buffer, plus the overhead of the allocator and of pending FUSE requests.
+        // 64 MiB covers the write buffer, plus the overhead of the allocator and of pending FUSE requests.
         ensure!(used <= 64 * MIB, "the mount has taken {} MiB", used / MIB);
     }
     cluster.spawn("dev")?;
@@ -338,8 +339,8 @@ impl Program {
     }
 }
 
-/// Checks that no part of the 16 MiB write buffer has leaked. It holds two parts, so two files must each get one while
-/// the store is frozen.
+/// Checks that no part of the 16 MiB write buffer has leaked. The buffer has room for two upload parts. So a write to
+/// each of two files must succeed while the store is frozen.
 async fn check_whole_budget(cluster: &Cluster, mount: &Mount) -> Result<()> {
     let mut program = Program::start(mount)?;
     program.run("one, other = (open(name, 'wb', 0) for name in ('one', 'other'))").await?;
@@ -382,7 +383,7 @@ async fn the_budget_is_whole_after_a_kill_a_truncation_and_an_unmount_in_the_mid
     has("cut", 3).await?;
     check_whole_budget(&cluster, &mount).await?;
 
-    // The mount is stopped: the writer can finish.
+    // Stop the mount gracefully. A writer with an open file can still finish.
     program.run("file = open('unmounted', 'wb', 0); file.write(b'x' * 12 * M)").await?;
     let directory = mount.directory.clone();
     let finishing = async move {
@@ -392,7 +393,7 @@ async fn the_budget_is_whole_after_a_kill_a_truncation_and_an_unmount_in_the_mid
     tokio::try_join!(mount.stop(), finishing)?;
     has("unmounted", 32).await?;
 
-    // The mount is killed: what was synced is there, and the writer gets an error.
+    // Kill the mount. The synced data must be stored, and the writer's next fsync must fail.
     let mount = start().await?;
     let mut program = Program::start(&mount)?;
     program.run("file = open('crashed', 'wb', 0); file.write(b'x' * 20 * M); os.fsync(file.fileno())").await?;

@@ -1,5 +1,5 @@
-//! An upload belongs to the datacenter in which it began, and can be used from any other one
-//! (upload-has-one-datacenter), with real processes and links that can be cut.
+//! A multipart upload belongs to the datacenter in which it began, but can be used from any other one (rule
+//! `upload-has-one-datacenter`). Uses real processes and links that can be cut.
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
@@ -44,7 +44,7 @@ async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable()
         ensure!(listed.elements("PartNumber") == ["1", "2", "3"], "{}", listed.text());
     }
     let chosen: Vec<(u16, &str)> = (1..).zip(etags.iter().map(String::as_str)).collect();
-    // Errors are the same as for a local upload, and are reported once.
+    // A forwarded request fails with the same error as a local one, and the response contains only one request id.
     let wrong = c.call(Method::POST, &listing, &[], complete(&[(1, etags[1].as_str())])).await?;
     ensure!(wrong.elements("Code") == ["InvalidPart"] && wrong.elements("RequestId").len() == 1, "{}", wrong.text());
     let forged = S3::new(c.endpoint(), "dc-c", "nobody", "nothing");
@@ -54,7 +54,8 @@ async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable()
     let completed = c.call(Method::POST, &listing, &[], complete(&chosen)).await?.ok()?;
     let again = b.call(Method::POST, &listing, &[], complete(&chosen)).await?.ok()?;
     ensure!(completed.elements("ETag") == again.elements("ETag"), "a repeated Complete returned another ETag");
-    // The token is that of the datacenter that handled the request: the session can continue anywhere.
+    // The causal token comes from dc-a, which completed the upload. A read with this token sees the object in any
+    // datacenter.
     let token = completed.header("x-meridian-token").context("a token")?.to_owned();
     let read = b.call(Method::GET, &path, &[("x-meridian-after", &token)], "").await?.ok()?;
     ensure!(read.body == bodies.concat(), "wrong body of {} bytes", read.body.len());
@@ -88,8 +89,8 @@ async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable()
     Ok(())
 }
 
-/// A customer's key is sent with each part: it is forwarded to another datacenter only if the client used TLS, and is
-/// accepted there.
+/// With SSE-C, each part carries the customer's key. If the client used TLS, the key is forwarded to the upload's
+/// datacenter, which must accept it.
 #[tokio::test(flavor = "multi_thread")]
 async fn customer_keys_of_parts_are_forwarded_only_for_tls_clients() -> Result<()> {
     let key = STANDARD.encode([7u8; 32]);

@@ -30,7 +30,7 @@ async fn objects_of_all_sizes_are_replicated() -> Result<()> {
         let key = format!("size/{size}");
         let body = content(number as u64, *size);
         let etag = a.put("photos", &key, body.clone()).await?;
-        assert_eq!(a.get("photos", &key).await?.as_ref(), Some(&body), "read where it was written, {etag}");
+        assert_eq!(a.get("photos", &key).await?.as_ref(), Some(&body), "wrong bytes in dc-a, ETag {etag}");
     }
     cluster.wait_replicated("dc-b,dc-c", &[])?;
     for (number, size) in sizes.iter().enumerate() {

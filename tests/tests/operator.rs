@@ -1,5 +1,5 @@
-//! The operator's view. The status is the same in every datacenter, and its text, JSON and exit code show which link
-//! lags and by how much. Parked mirrors continue after a retry.
+//! Tests what an operator sees. The status is the same in every datacenter. Its text, JSON and exit code show which
+//! link lags and by how much. A mirror that can't fetch some bytes is listed as parked, and continues after a retry.
 //!
 //! Real processes, with links between them that a test slows down.
 
@@ -106,7 +106,7 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
     let waited = wait_until("a status with all expected lines", CONVERGE_DEADLINE, all_said).await;
     waited.with_context(|| format!("{words:?} in\n{shown}"))?;
 
-    // The link to one of the three datacenters needs 20 s for these writes: only that datacenter falls behind.
+    // Slow down the link from dc-a to dc-b, so that these writes need 20 s. Only dc-b must fall behind.
     for link in linked.asks("dc-b", "dc-a") {
         link.set_rate(Direction::Backward, NonZeroU64::new(150_000));
     }
@@ -154,13 +154,15 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
     contented(cluster).await.map(drop)
 }
 
-/// The datacenter responds after two seconds, and the status does not wait that long.
+/// dc-b needs two seconds to respond, which is longer than the status command waits. It must be shown as slow, not as
+/// down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_datacenter_is_not_reported_as_down() -> Result<()> {
     let linked = LinkedCluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
     let cluster = &linked.cluster;
     let mut last = Value::Null;
-    // A stalled machine breaks the connection, and dc-b is then rightly reported as unreachable.
+    // Try up to three times. If the machine stalls, the connection breaks, and dc-b is correctly reported as
+    // unreachable.
     for _ in 0..3 {
         contented(cluster).await?;
         set_delays(&linked, Duration::from_secs(1));
@@ -188,10 +190,10 @@ fn set_delays(linked: &LinkedCluster, delay: Duration) {
     }
 }
 
-/// The status of dc-a once a later report of dc-b has arrived, or dc-b can't be reached.
+/// Returns the status of dc-a once a new report of the slow dc-b has arrived, or dc-b is shown as unreachable.
 async fn slow_screen(cluster: &Cluster) -> Result<Value> {
     let (mut last, mut ages) = (Value::Null, Vec::new());
-    // Reports continue to arrive after the status is printed, so their age decreases again.
+    // A slow report still arrives after the status is printed. A decreasing report age shows that this has happened.
     let followed = async || {
         let Ok(screen) = ReplicationScreen::of(cluster, "dc-a").await else { return false };
         last = screen.value().clone();
@@ -276,7 +278,8 @@ async fn a_mirror_that_receives_corrupt_data_is_reported_and_resumes() -> Result
     let retried: Value = serde_json::from_slice(&retried.stdout)?;
     ensure!(retried.as_array().is_some_and(|all| all.len() == 1), "{retried:#}");
     flip()?;
-    command_at(cluster, "dc-b", &retry).await?; // it may have continued by itself before
+    // Ignore the exit status: the mirror may already have resumed by itself.
+    command_at(cluster, "dc-b", &retry).await?;
     let none = async || {
         let output = command_at(cluster, "dc-b", &["replication", "parked", "list"]).await;
         output.is_ok_and(|output| output.status.success())
@@ -287,7 +290,7 @@ async fn a_mirror_that_receives_corrupt_data_is_reported_and_resumes() -> Result
     contented(cluster).await.map(drop)
 }
 
-/// The position of these bytes in the volumes of dc-a.
+/// Finds `bytes` in the volumes of dc-a. Returns the file, and an offset 40 bytes into the match.
 fn find(cluster: &Cluster, bytes: &[u8]) -> Result<(std::path::PathBuf, u64)> {
     let volumes = cluster.node_directory("dc-a").join("data").join("volumes");
     for path in files_ending(&volumes, "")? {

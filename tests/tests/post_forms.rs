@@ -127,7 +127,8 @@ async fn signed_forms_store_their_file_with_the_given_fields() -> Result<()> {
     assert_eq!(get(&s3, "/forms/up/file.txt").await?.ok()?.body, "named");
 
     let tags = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>";
-    let crc32 = BASE64.encode(0x3610_a686_u32.to_be_bytes()); // of "hello"
+    // This is the CRC32 of "hello".
+    let crc32 = BASE64.encode(0x3610_a686_u32.to_be_bytes());
     let rich = [
         ("key", "rich"),
         ("acl", "public-read"),

@@ -1,6 +1,6 @@
-//! The main promise: both sides of a cut serve without interruption and mutate the same keys. After the heal every
-//! datacenter has the same content, the greatest stamp of each key has won, no deleted key has returned, and
-//! `conflicts` lists exactly the writes that lost.
+//! Tests Meridian's main promise. During a network partition (a cut), both sides serve without interruption and mutate
+//! the same keys. After the heal, every datacenter has the same content, and the newest write of each key has won. No
+//! deleted key has returned, and `meridian replication conflicts` lists exactly the writes that lost.
 //!
 //! The test computes the expected result only from the responses that its clients received (`Rivalry`). The short form
 //! runs until the status shows the cut; with `MERIDIAN_TEST_FULL=1` the cut lasts 60 s and at least 10,000 requests are
@@ -19,7 +19,8 @@ use meridian_tests::{
 };
 use serde_json::Value;
 
-/// The bucket that both sides write, and the one that other clients use meanwhile, also during the heal.
+/// Both sides of the cut write the same keys in `FOUGHT_FOR`. Other clients use `BESIDE` all the time, also during the
+/// heal.
 const FOUGHT_FOR: &str = "fought-for";
 const BESIDE: &str = "beside";
 const PLAN: TrafficPlan = TrafficPlan { bucket: BESIDE, clients_per_datacenter: 1, pause: Duration::from_millis(25) };
@@ -35,7 +36,7 @@ struct Form {
     pause: Duration,
 }
 
-/// Number of rivals in each datacenter.
+/// Number of rivals (clients that write the contested keys) in each datacenter.
 const RIVALS: usize = 2;
 
 impl Form {

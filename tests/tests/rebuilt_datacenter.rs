@@ -2,8 +2,8 @@
 //! datacenters have, without any further command. Meanwhile every status screen shows what has happened and what is at
 //! risk (`one-founding-again`, `lost-disks-hold-nothing`).
 //!
-//! Real processes. Another datacenter is down at first, so that the rebuild has to wait for it. Otherwise the rebuild
-//! could end before the test sees it in the status.
+//! Uses real processes. In the first test, dc-c is down at the start, so that the rebuild has to wait for it. Otherwise
+//! the rebuild could end before the test sees it in the status.
 
 use std::time::Duration;
 
@@ -18,11 +18,13 @@ const VERSIONED: &str = "documents";
 const OBJECTS: usize = 60;
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(300);
-/// Longer than a new datacenter waits for the others.
+/// Longer than a new datacenter waits for the others before it starts alone. A datacenter that lost its disks must
+/// still be waiting after this time.
 const ALONE: Duration = Duration::from_secs(12);
 const LOST: &str = "lost all of its disks";
 
-/// Every third object is too large for a row: its bytes are in a volume.
+/// The body of an object. About every third body is too large to be stored in its metadata row, so it is stored in a
+/// volume.
 fn body(key: &str) -> Bytes {
     let is_large = key.bytes().map(usize::from).sum::<usize>() % 3 == 0;
     key.repeat(if is_large { 20_000 } else { 10 }).into()
@@ -126,7 +128,7 @@ async fn a_datacenter_gets_everything_back_after_its_only_disk_is_lost() -> Resu
         .await
         .with_context(|| format!("{last:?}", last = last.map(|it| it.to_string())))?;
 
-    // The datacenter's own bytes are on its disk again, and not just readable from other datacenters.
+    // Stop the other datacenters, to check that dc-a stores its own bytes again and does not just read them remotely.
     cluster.kill("dc-b")?;
     cluster.kill("dc-c")?;
     check_all(&a, "by dc-a").await?;
@@ -199,7 +201,7 @@ async fn a_lost_datacenter_waits_for_another_and_needs_none_that_was_forgotten()
     Ok(())
 }
 
-/// dc-c is destroyed while dc-a is rebuilt: dc-a waits for it until dc-c is forgotten.
+/// dc-c is destroyed while dc-a is rebuilt. The rebuild waits for dc-c, and continues once dc-c is forgotten.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuild_goes_on_when_a_datacenter_that_it_waits_for_is_given_up() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
@@ -254,7 +256,7 @@ async fn three_nodes_found_their_datacenter_again_only_together() -> Result<()> 
     for node in nodes {
         check_all(&cluster.s3("dc-b-2"), node).await?;
     }
-    // Each volume has its two replicas again.
+    // Each volume must have two replicas again, so all objects stay readable without one node.
     cluster.kill(nodes[1])?;
     check_all(&s3, "before").await
 }

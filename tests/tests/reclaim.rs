@@ -1,8 +1,8 @@
-//! The space of overwritten and deleted data is returned in every datacenter, also in one that was cut off meanwhile,
-//! and nothing else is lost.
+//! The space of overwritten and deleted data is returned in every datacenter, including one that was cut off meanwhile.
+//! No live data is lost.
 //!
-//! `MERIDIAN_SPACE_MIB` sets how much is written (2048 for the full size). `MERIDIAN_TEST_FULL=1` sends 500,000 keys
-//! through the queue, kills nodes 200 times, and measures latencies in five rounds with strict limits.
+//! `MERIDIAN_SPACE_MIB` sets how much is written (2048 for the full size). With `MERIDIAN_TEST_FULL=1`, the tests
+//! create and delete 500,000 keys, kill nodes 200 times, and measure latencies in five rounds with strict limits.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -30,21 +30,24 @@ const BUCKET: &str = "space";
 const FULL_BYTES: u64 = 2 << 30;
 const SMALL_SIZE: usize = 1 << 10;
 const LARGE_SIZE: usize = 8 << 20;
-/// Many requests share a sync then, and a million objects take minutes.
+/// Concurrent writers of small objects. With this many, requests share syncs, so a million objects take only minutes.
 const SMALL_WRITERS: usize = 192;
 const LARGE_WRITERS: usize = 8;
 const DELETES_IN_REQUEST: usize = 500;
-/// Timeout of mirrors, stable times, the longest read, reclaim and the return of space, on a busy machine.
+/// Timeout until space is returned, on a busy machine. Before that, the deletes must reach every datacenter, and reads
+/// in progress must end.
 const RETURNED: Duration = Duration::from_secs(300);
 /// Timeout of a change that follows a heal.
 const HEALED: Duration = Duration::from_secs(90);
 /// At the full size, space is returned within this time after every datacenter has the last delete.
 const RETURNED_AT_FULL_SIZE: Duration = Duration::from_secs(120);
-/// By how much the shortest of some listings varies on a busy machine. Passing 20,000 deletes takes ten times as long.
+/// Noise in the fastest of several listings on a busy machine. A listing that had to skip 20,000 tombstones would take
+/// ten times as long.
 const LIST_NOISE: Duration = Duration::from_millis(2);
-/// Files of the metadata store that a few deletions do not make smaller. At the full size they get no allowance.
+/// Allowance for the files of the metadata store, which a few deletes do not shrink. It does not apply at the full
+/// size.
 const METADATA_BYTES: u64 = 96 << 20;
-/// What an open volume, or a mirror of one, may keep.
+/// Allowance for each open volume, or mirror of one, because it may keep this much deleted data.
 const OPEN_VOLUME_BYTES: u64 = 32 << 20;
 
 fn is_full() -> bool {
@@ -55,7 +58,7 @@ fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// Bytes that the files of a directory occupy; ballast is not counted.
+/// The disk space that the files of a directory occupy. Ballast files, which only reserve space, are not counted.
 fn occupied(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
@@ -126,7 +129,7 @@ async fn read_all(s3: &S3, prefix: &str) -> Result<BTreeMap<String, Bytes>> {
     Ok(found)
 }
 
-/// Nothing waits for reclaim in any datacenter.
+/// Waits until the reclaim queue is empty in every datacenter.
 async fn all_reclaimed(cluster: &Cluster) -> Result<()> {
     for datacenter in ALL {
         all_reclaimed_in(cluster, datacenter).await?;
@@ -163,14 +166,14 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
     linked.cluster.wait_replicated("dc-b,dc-c", &[])?;
     let live = read_all(&linked.cluster.s3("dc-b"), "kept/").await?;
 
-    // One datacenter is away while everything is overwritten, a part is deleted, and a blob too.
+    // While dc-c is cut off, overwrite all objects, delete half of them, and delete the blob.
     sever(linked.around("dc-c"));
     put_all(&s3, &written, 2).await?;
     delete_all(&s3, &written[..written.len() / 2]).await?;
     let deleted = blobs.call(Method::DELETE, &blob, &[], Bytes::new()).await?;
     ensure!(deleted.status == StatusCode::ACCEPTED, "{}", deleted.text());
     let there = Rest::new(&linked.cluster.rest("dc-c"));
-    ensure!(there.get(&blob).await?.status == StatusCode::OK, "a datacenter that is cut off keeps its copy");
+    ensure!(there.get(&blob).await?.status == StatusCode::OK, "the cut-off dc-c lost its copy of the blob");
     let waits = async || {
         let screen = ReplicationScreen::of(&linked.cluster, "dc-a").await;
         screen.is_ok_and(|screen| {
@@ -189,14 +192,16 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
     wait_until("dc-c to catch up", RETURNED, has_caught_up).await?;
     let peaks: Vec<u64> = ALL.iter().map(|datacenter| data_size(&linked.cluster, datacenter)).collect();
     delete_all(&s3, &written[written.len() / 2..]).await?;
-    // A restart in the middle changes nothing.
+    // Restart dc-b, to check that a restart does not keep it from returning the space.
     linked.cluster.kill("dc-b")?;
     linked.cluster.spawn("dc-b")?;
     linked.cluster.wait_ready().await?;
     linked.cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
     let (stable_at, is_full_size) = (Instant::now(), total_bytes >= FULL_BYTES);
     if !is_full_size {
-        all_reclaimed(&linked.cluster).await?; // what was written may be less than the allowance
+        // In a short run, the size check below could pass without any reclaim, because the allowances may exceed what
+        // was written. So wait for reclaim explicitly.
+        all_reclaimed(&linked.cluster).await?;
     }
     for (datacenter, peak) in ALL.iter().zip(peaks) {
         let (mut last, mut most) = (0, 0);
@@ -222,7 +227,7 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
     Ok(())
 }
 
-/// The shortest durations of listings of two prefixes, requested in turns, so that other load affects both alike.
+/// The fastest listing time for each of two prefixes. The listings alternate, so that other load affects both equally.
 async fn list_times(s3: &S3, prefixes: [&str; 2]) -> Result<[Duration; 2]> {
     let mut shortest = [Duration::MAX; 2];
     for _ in 0..31 {
@@ -235,8 +240,8 @@ async fn list_times(s3: &S3, prefixes: [&str; 2]) -> Result<[Duration; 2]> {
     Ok(shortest)
 }
 
-/// A queue in a bucket: each key is created, listed and deleted, while another datacenter is away, so that every delete
-/// is remembered.
+/// Uses a bucket as a queue: each key is created, listed and deleted. The other datacenter is down, so every tombstone
+/// must be kept.
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_stay_fast_behind_many_deletes_and_logs_are_trimmed() -> Result<()> {
     const WORKERS: u64 = 32;
@@ -247,7 +252,8 @@ async fn listings_stay_fast_behind_many_deletes_and_logs_are_trimmed() -> Result
     let s3 = cluster.s3("dc-a");
     s3.create_bucket(BUCKET).await?;
     cluster.wait_replicated("dc-b", &[])?;
-    // Reclaim has begun its work once, and with it the separate place of tombstones.
+    // Wait until reclaim has run once. Only after that are tombstones stored apart from live rows, where listings do
+    // not scan them.
     tokio::time::sleep(Duration::from_secs(10)).await;
     cluster.stop("dc-b")?;
     s3.put(BUCKET, "queue/zz-last", "x").await?;
@@ -273,7 +279,7 @@ async fn listings_stay_fast_behind_many_deletes_and_logs_are_trimmed() -> Result
     });
     join_all(workers).await.into_iter().collect::<Result<Result<Vec<()>>, _>>()??;
     let tombstones = metric(&cluster, "dc-a", "meridian_tombstones").await?;
-    ensure!(tombstones >= keys as f64, "{tombstones} deletes are remembered of {keys}");
+    ensure!(tombstones >= keys as f64, "only {tombstones} tombstones for {keys} deletes");
     let [behind, quiet] = list_times(&s3, ["queue/", "quiet/"]).await?;
     println!("LIST takes {behind:?} behind {tombstones} deletes, and {quiet:?} elsewhere");
     let noise = if is_full() { Duration::ZERO } else { LIST_NOISE };
@@ -286,15 +292,15 @@ async fn listings_stay_fast_behind_many_deletes_and_logs_are_trimmed() -> Result
     wait_until("the logs to be trimmed", RETURNED, trimmed).await?;
     s3.put(BUCKET, "after", "x").await?;
     cluster.wait_replicated("dc-b", &[])?;
-    ensure!(cluster.s3("dc-b").list(BUCKET, "").await?.len() == 3, "another list in dc-b");
+    ensure!(cluster.s3("dc-b").list(BUCKET, "").await?.len() == 3, "dc-b does not list exactly three objects");
     Ok(())
 }
 
-/// The contents of keys: the number and the size that `describing_body` gets.
+/// The write number and size of each key, from which `describing_body` recreates its content.
 type Contents = BTreeMap<String, (u64, usize)>;
 
-/// Writes, overwrites and deletes its own keys until `stop`, and repeats each request until it succeeds. Returns what is
-/// there at the end.
+/// Writes, overwrites and deletes its own keys until `stop` is set, and retries each request until it succeeds. Returns
+/// the keys that exist at the end.
 async fn churn(s3: S3, worker: u64, random: Random, stop: Arc<AtomicBool>) -> Result<Contents> {
     let mut live = Contents::new();
     for round in 0.. {
@@ -313,7 +319,8 @@ async fn churn(s3: S3, worker: u64, random: Random, stop: Arc<AtomicBool>) -> Re
             match done {
                 Ok(()) => break,
                 Err(error) if began.elapsed() > RETURNED => return Err(error.context(key)),
-                Err(_) => tokio::time::sleep(Duration::from_millis(50)).await, // its node was killed
+                // The node was killed, so pause and retry.
+                Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
         if deletes {
@@ -321,12 +328,12 @@ async fn churn(s3: S3, worker: u64, random: Random, stop: Arc<AtomicBool>) -> Re
         } else {
             live.insert(key, (round, size));
         }
-        tokio::time::sleep(Duration::from_millis(2)).await; // limits its rate
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
     Ok(live)
 }
 
-/// Nodes are killed at any moment while bytes are reclaimed, holes are made, and volumes are packed and dropped.
+/// Kills nodes at random moments while they reclaim bytes, punch holes, and compact and drop volumes.
 #[tokio::test(flavor = "multi_thread")]
 async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
     let kills = if is_full() { 200 } else { 10 };
@@ -343,7 +350,8 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
         let s3 = cluster.s3(ALL[worker as usize % ALL.len()]);
         workers.spawn(churn(s3, worker, random.split(), Arc::clone(&stop)));
     }
-    // A node reclaims only a minute after its start. So one is killed last, and the others follow its deletes.
+    // A node starts to reclaim only a minute after its start. So each round spares one node until its last kill. That
+    // node keeps reclaiming, and the other nodes apply its deletes between their restarts.
     let rounds = if is_full() { 4 } else { 1 };
     let reclaimed =
         async |cluster: &Cluster, node| metric(cluster, node, "meridian_reclaimed_total").await.unwrap_or(0.0);
@@ -382,12 +390,13 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
     Ok(())
 }
 
-/// Clients work at a quarter of the capacity while the space of many small objects is returned, and while it is not.
+/// Compares the p99 latency with and without reclaim of many small objects. Clients use a quarter of the node's
+/// capacity.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
-    // Beside other tests only a stall would be noticed.
+    // A short run shares the machine with other tests, so its limits are loose and detect only a stall.
     let (rounds, count, factor, slack) = if is_full() { (5, 60_000, 1.3, 0.005) } else { (1, 3_000, 10.0, 1.0) };
-    // Long enough for a search for deleted data to follow the first deletes.
+    // The load must last long enough for the node to search for deleted data after the first deletes.
     let load_time = Duration::from_secs(if is_full() { 15 } else { 8 });
     const RECLAIMED: &str = "meridian_reclaimed_total";
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
@@ -401,7 +410,8 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
         put_all(&s3, &garbage, round).await?;
         let quiet = load.run(rate, load_time).await?;
         delete_all(&s3, &garbage).await?;
-        // The objects that the clients overwrote are in the queue before the deleted ones.
+        // Versions that the load overwrote precede the deleted objects in the reclaim queue. So watch the queue's
+        // length to find out when reclaim reaches the deleted objects.
         let waiting = async || metric(&cluster, "dc-a", "meridian_reclaim_waiting").await;
         let is_queued = async || waiting().await.is_ok_and(|rows| rows >= f64::from(count));
         wait_until("the deleted objects to be counted", RETURNED, is_queued).await?;
@@ -433,7 +443,8 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     Ok(())
 }
 
-/// Both sides of a cut write the same keys. What lost stays while everything else is reclaimed, and can be restored.
+/// Both sides of a cut write the same keys. Reclaim must keep the write that lost the conflict, so that it can be
+/// restored.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()> {
     let linked = LinkedCluster::start(ClusterOptions { partitions: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
@@ -458,7 +469,8 @@ async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()
     linked.heal();
     cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
     a.delete(BUCKET, "deleted").await?;
-    // The draft, and both writes of the deleted key. The last of them was superseded after the report.
+    // Three rows are reclaimed: the draft, and both writes of the deleted key. The last of them was superseded after
+    // the losing report, so reclaim has then passed that report too.
     let is_done = async || metric(cluster, "dc-c", "meridian_reclaimed_total").await.is_ok_and(|rows| rows >= 3.0);
     wait_until("reclaim in the datacenter that has the lost bytes", RETURNED, is_done).await?;
     all_reclaimed(cluster).await?;
@@ -476,7 +488,7 @@ async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()
     for datacenter in ALL {
         let found = cluster.s3(datacenter).call(Method::GET, "/space/report", &[], Bytes::new()).await?.ok()?;
         ensure!(found.body == lost, "{datacenter} has other bytes");
-        ensure!(headers.iter().all(|(name, value)| found.header(name) == Some(value)), "{datacenter}: attributes");
+        ensure!(headers.iter().all(|(name, value)| found.header(name) == Some(value)), "{datacenter}: lost headers");
     }
     Ok(())
 }

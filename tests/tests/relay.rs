@@ -1,8 +1,8 @@
 //! Two datacenters can't reach each other, and the third reaches both. It relays their logs and bytes, so that neither
 //! falls behind. Afterwards they use the direct link again.
 //!
-//! Real processes; traffic between datacenters passes through proxies. The test measures from the status how far the
-//! relayed destination is behind the relay, and prints the median. Its limit also holds on a busy machine.
+//! Real processes; traffic between datacenters passes through proxies. The test reads from the status how far the
+//! destination is behind the relay, and prints the median. The default limit is loose enough for a busy machine.
 //! `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a median of one second.
 
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use serde_json::Value;
 
 const BUCKET: &str = "relayed";
 const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 2, pause: Duration::from_millis(25) };
-/// The minimum number of comparisons of the watermarks of both destinations.
+/// Minimum number of measurements of how far dc-c is behind the relay dc-b.
 const SAMPLES: usize = 15;
-/// The relayed destination reaches the watermark of the relay within this time, in the median. One second is the goal
-/// on an idle machine; other tests may keep this one busy.
+/// Limit for the median time until the destination has what the relay has. The goal on an idle machine is one second,
+/// but other tests may keep this machine busy.
 const BEHIND_MAX: Duration = Duration::from_secs(20);
 /// How long the link is cut, and the goal for the median, with `MERIDIAN_TEST_FULL=1`.
 const FULL: (Duration, Duration) = (Duration::from_secs(300), Duration::from_secs(1));
@@ -90,7 +90,8 @@ async fn a_cut_link_is_replaced_by_a_relay_until_it_is_healed() -> Result<()> {
     converge(cluster, BUCKET, &journal).await
 }
 
-/// Bytes come through the relay too: the destination serves them when it can reach no other datacenter any more.
+/// The relay carries object data too. The destination must serve that data after it is cut off from all other
+/// datacenters.
 #[tokio::test(flavor = "multi_thread")]
 async fn relayed_objects_are_stored_at_the_destination() -> Result<()> {
     const OBJECTS: usize = 40;

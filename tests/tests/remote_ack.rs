@@ -1,6 +1,6 @@
-//! Tests of `x-meridian-ack: remote` (remote-ack-needs-bytes), with real processes and links that can be cut. The
-//! response waits until the datacenters that must have the write confirm it. If they do not confirm in time, it is an
-//! error that says that the write is kept.
+//! Tests of `x-meridian-ack: remote` (rule `remote-ack-needs-bytes`), with real processes and links that can be cut.
+//! The response waits until the datacenters that must have the write confirm it. If they do not confirm in time, the
+//! client gets an error, which explains that the write is kept.
 
 use std::time::{Duration, Instant};
 
@@ -85,8 +85,8 @@ async fn remotely_acknowledged_writes_survive_the_loss_of_their_datacenter() -> 
         ensure!(gone.status == StatusCode::NOT_FOUND, "{other} still shows the bucket: {}", gone.status);
     }
 
-    // The response to CompleteMultipartUpload waits until the parts are in the other datacenters, also if it is
-    // repeated.
+    // The response to CompleteMultipartUpload waits until the other datacenters have the parts. So does the response to
+    // a repeated request.
     let began = a.call(Method::POST, &format!("{}?uploads", path("parts")), &[REMOTE], "").await?.ok()?;
     let upload = began.elements("UploadId").pop().context("an upload")?;
     let part = vec![7u8; 5 << 20];

@@ -1,5 +1,6 @@
-//! Objects are renamed without moving their bytes, and each has one name afterwards. This also holds if the renaming
-//! datacenter is lost while the other datacenter has only half of each rename (`one-owner-after-a-move`).
+//! A rename moves no bytes, and leaves each object with exactly one name (rule `one-owner-after-a-move`). The old and
+//! the new name may be in the logs of different partitions. The rule must also hold if the renaming datacenter is lost
+//! when the other datacenter has received only one of these logs.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -15,14 +16,15 @@ use meridian_tests::{
 };
 
 const BUCKET: &str = "renamed";
-/// Enough objects for renames in both directions between two partitions.
+/// Enough objects that some renames go from the first partition to the second, and some the other way.
 const OBJECTS: usize = 48;
 const SIZE: usize = 50_000;
 /// Number of filler log entries of 2 KB. The first partition needs several batches to replicate them, and the log of
 /// the second partition waits meanwhile.
 const BACKLOG: usize = 8_000;
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(250_000).expect("it is not 0");
-/// Timeout that covers stable times, the longest read and reclaim, on a busy machine.
+/// Timeout until reclaim is done, on a busy machine. Reclaim first waits until the deletes are in every datacenter and
+/// reads in progress have ended.
 const DEADLINE: Duration = Duration::from_secs(300);
 
 fn names(number: usize) -> [String; 2] {
@@ -42,7 +44,8 @@ async fn start() -> Result<LinkedCluster> {
         s3.put(BUCKET, &names(number)[0], body(number)).await?;
     }
     linked.cluster.wait_replicated("dc-b", &[])?;
-    // The rename waits for the feature level of both datacenters.
+    // A rename copies the bytes until both datacenters are known to support real renames. Wait until a trial rename
+    // writes no bytes.
     let is_offered = async || {
         let written = async {
             s3.put(BUCKET, "first", "x").await?;
@@ -75,7 +78,8 @@ async fn shown(s3: &S3) -> Result<Vec<Vec<String>>> {
     Ok((0..OBJECTS).map(|number| names(number).into_iter().filter(is_listed).collect()).collect())
 }
 
-/// dc-a renames all objects and is lost when dc-b has one of the two logs. Returns the objects that have both names.
+/// Renames all objects in dc-a. Kills dc-a when dc-b has received the log of only one of the two partitions. Returns
+/// the objects that have both names in dc-b.
 async fn lose_half_of_each_rename(linked: &mut LinkedCluster) -> Result<Vec<usize>> {
     let [a, b] = ["dc-a", "dc-b"].map(|datacenter| linked.cluster.s3(datacenter));
     rename_all(&a).await?;
@@ -106,7 +110,8 @@ async fn lose_half_of_each_rename(linked: &mut LinkedCluster) -> Result<Vec<usiz
 /// Returns when a datacenter has reclaimed everything that was deleted before.
 async fn await_reclaim(cluster: &Cluster, datacenter: &str) -> Result<()> {
     let s3 = cluster.s3(datacenter);
-    // Rows are reclaimed in order, in each partition.
+    // Each partition reclaims its rows in order. Add some deleted rows to every partition: once these are reclaimed,
+    // all earlier ones are too.
     for number in 0..16 {
         s3.put(BUCKET, &format!("last/{number}"), "x").await?;
         s3.delete(BUCKET, &format!("last/{number}")).await?;
@@ -136,7 +141,7 @@ async fn renames_move_no_bytes_and_their_objects_outlive_the_old_names() -> Resu
     let [a, b] = ["dc-a", "dc-b"].map(|datacenter| cluster.s3(datacenter));
     let all = (OBJECTS * SIZE) as u64;
     rename_all(&a).await?;
-    // The other side changes some old names meanwhile.
+    // During the cut, dc-b deletes one old name and overwrites another.
     b.delete(BUCKET, "old/0").await?;
     b.put(BUCKET, "old/1", "written in dc-b").await?;
     linked.heal();
@@ -177,8 +182,9 @@ async fn a_datacenter_that_lost_its_disks_completes_its_renames_before_it_delete
     let mut linked = start().await?;
     let doubled = lose_half_of_each_rename(&mut linked).await?;
     let [a, b] = ["dc-a", "dc-b"].map(|datacenter| linked.cluster.s3(datacenter));
-    // Without the list of old names, this would delete the bytes of the new one.
-    b.delete(BUCKET, &names(*doubled.first().context("there is one")?)[0]).await?;
+    // Delete an old name, which shares its bytes with the new name. The rebuilt dc-a must know of the rename, or it
+    // would reclaim bytes that the new name needs.
+    b.delete(BUCKET, &names(*doubled.first().context("no object has two names")?)[0]).await?;
     std::fs::remove_dir_all(linked.cluster.node_directory("dc-a").join("data"))?;
     linked.heal();
     linked.cluster.spawn("dc-a")?;

@@ -1,5 +1,5 @@
-//! Repair over real processes: a reboot does not cause other datacenters' data to be copied again, and a permanently
-//! lost node delays nothing.
+//! Tests of repair, with real processes. After a node reboots, its complete mirrors are not fetched from the other
+//! datacenter again. After a node is declared lost, replication no longer waits for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -88,7 +88,8 @@ async fn a_reboot_moves_no_whole_mirrors_and_a_lost_node_is_repaired() -> Result
 async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     let mut before = BTreeMap::new();
     wait_until("whole mirrors being committed", REPAIRED, async || {
-        // The order matters: a volume that is sealed in between is not counted as whole.
+        // Read the repair status before the volume list. If a volume is sealed in between, the counts differ and the
+        // wait continues.
         let whole = json(cluster, "dc-b-1", &["repair", "status"]).map(|repair| repair["mirrors_whole"].as_u64());
         before = sealed_mirrors(cluster).unwrap_or_default();
         before.len() >= 3 && whole.is_ok_and(|whole| whole >= Some(before.len() as u64))
@@ -111,7 +112,8 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     .await?;
     let moved: Vec<_> = before.iter().filter(|(volume, node)| now.get(volume) != Some(node)).collect();
     ensure!(moved.is_empty(), "whole mirrors were fetched again: {moved:?} are now at {now:?}");
-    // Other nodes have taken over the mirrors that grew, so the old files are deleted.
+    // Other nodes took over the mirrors that grew during the reboot. The restarted node must delete its old files of
+    // these mirrors.
     wait_until("replaced files being deleted", REPAIRED, async || {
         let Ok(volumes) = json(cluster, "dc-a-1", &["volume", "list"]) else { return false };
         let is_on = |volume: &&Value| {
@@ -128,7 +130,8 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     .await
 }
 
-/// The only replica of an open volume is lost: W_data would wait for it for ever.
+/// Loses the only replica of an open volume. The data watermark, and so every remote acknowledgement, waits for that
+/// volume until the node is removed as lost.
 async fn a_loss(cluster: &mut Cluster) -> Result<()> {
     let volumes = json(cluster, "dc-a-1", &["volume", "list"])?;
     let open = volumes.as_array().into_iter().flatten().filter(|volume| volume["state"] == "open");
@@ -154,7 +157,7 @@ async fn a_loss(cluster: &mut Cluster) -> Result<()> {
     .await?;
     wait_until("remote acknowledgements", REPAIRED, async || remote("again").await.is_ok_and(|s| s.is_success()))
         .await?;
-    // Its sealed volumes had no other replica here: they are restored from the other datacenter.
+    // The lost node's sealed volumes had no other replica in dc-a, so they are restored from their mirrors in dc-b.
     wait_until("all replica codes being met", REPAIRED, async || {
         json(cluster, "dc-a-1", &["repair", "status"]).is_ok_and(|repair| repair["short_volumes"] == 0)
     })

@@ -18,12 +18,12 @@ const CLIENTS: u64 = 4;
 const NODES: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
 /// Timeout until the other nodes detect a failed node and seal its volumes.
 const MISSED: Duration = Duration::from_secs(60);
-/// How long a volume that was never written may delay other datacenters once its node is down: until gossip detects the
-/// failure, and a little more. Generous, because the machine may be busy.
+/// How long an empty volume on a dead node may delay replication to other datacenters. It covers failure detection by
+/// gossip, with a generous margin for a busy machine.
 const PASSED_OVER: Duration = Duration::from_secs(40);
 
-/// One datacenter of three nodes whose volumes have two copies, with clients at the nodes that stay up, and their
-/// ledger.
+/// One datacenter of three nodes, with two copies of each volume. It comes with load clients, spread over the nodes,
+/// and the ledger that records their requests.
 struct Scene {
     cluster: Cluster,
     ledger: Arc<Ledger>,
@@ -116,7 +116,8 @@ async fn node_killed_during_a_seal() -> Result<()> {
     let mut scene = Scene::start("killed-mid-seal").await?;
     let sealer = NODES[1];
     let held = scene.cluster.node_directory(sealer).join("held");
-    // Restart the process so that it stops in its next seal, between the fences and the commit in the registry.
+    // Restart the node with a stop point in its next seal. It pauses after it has fenced the replicas, and before it
+    // commits the seal in the volume registry.
     scene.cluster.kill(sealer)?;
     let words = ["env".to_owned(), format!("MERIDIAN_STOP_AT=seal-decided={}", held.display())];
     scene.cluster.set_wrapper(Some((sealer.to_owned(), words.to_vec())));
@@ -165,8 +166,8 @@ async fn two_datacenters() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// A node is killed when the registry contains its new volume, but either no file exists yet, or no appends are
-/// possible yet. The volume is abandoned, and the other datacenter has everything although the node is still down.
+/// Kills a node after its new volume is registered: once before the file exists, and once before the volume accepts
+/// appends. The volume must be abandoned, so that replication to dc-b completes while the node is still down.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_killed_between_volume_registration_and_first_append() -> Result<()> {
     let mut cluster = two_datacenters().await?;
@@ -179,7 +180,7 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
             let all = volumes(cluster, NODES[0])?.into_iter();
             Ok(all.filter(|volume| volume["copies"][0]["node"] == victim).collect())
         };
-        // The node then has no writable volume, and creates one as soon as it has restarted.
+        // Wait until all volumes of the node are sealed. It then creates a new one as soon as it has restarted.
         wait_until("its volumes being sealed without it", MISSED, async || {
             led(&cluster).is_ok_and(|led| led.iter().all(|volume| volume["state"] == "sealed"))
         })
@@ -226,8 +227,8 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
     Ok(())
 }
 
-/// The mirrors of the queried node are complete, but its datacenter is missing something: the mirrors of another node,
-/// which is down.
+/// A node of dc-b that holds a mirror is frozen. `replication wait` runs at another node, whose own mirrors are
+/// complete. It must still fail, and name the frozen node.
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let cluster = two_datacenters().await?;
@@ -241,8 +242,8 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--from", "dc-a", "--timeout", "1s"];
     let named = format!("the mirrors of node {holder}");
     let mut said = String::new();
-    // The node is named until other nodes take over its mirrors, a minute later. Its partitions must get new leaders
-    // first.
+    // The error names the frozen node only after that node's partitions have new leaders. It stops doing so a minute
+    // later, when other nodes take over the mirrors.
     let waited = wait_until("the node being named", Duration::from_secs(40), async || {
         said = cluster
             .cli_at(asked, &words)
@@ -254,9 +255,9 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])
 }
 
-/// The needle is on the primary's disk, and the volume is still open in the registry when the node is back. Whether the
-/// needle is committed must be decided even if no further write arrives, because the volume closes no timestamp until
-/// then (closed-before-watermark).
+/// The primary is killed with an unacknowledged needle (blob) on its disk, and the volume is still open when the node
+/// is back. The node must decide whether the needle is committed, even if no further write arrives. Until then the
+/// volume closes no timestamp, which blocks the watermark (rule `closed-before-watermark`).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_killed_during_an_append_does_not_block_replication() -> Result<()> {
     let mut cluster = two_datacenters().await?;
@@ -273,20 +274,20 @@ async fn a_primary_killed_during_an_append_does_not_block_replication() -> Resul
     let is_of_volume =
         |path: &std::path::PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
     let file = files_ending(&files, ".data")?.into_iter().find(is_of_volume).context("its file")?;
-    // The other copy accepts nothing, so the needle is only on one disk and not acknowledged.
+    // Freeze the secondary, so that the needle reaches only the primary's disk and is not acknowledged.
     cluster.freeze(copy)?;
     let (client, body) = (cluster.s3(primary), describing_body("in-flight", 2, 3000));
     let sent = body.clone();
     let put = tokio::spawn(async move { client.put(BUCKET, "in-flight", sent).await });
-    // The file has zeros after the needles.
+    // The file has zeros after its last needle, so any other byte past the committed length belongs to the new needle.
     let has_more =
         || std::fs::read(&file).is_ok_and(|bytes| bytes.iter().skip(committed as usize).any(|byte| *byte != 0));
     wait_until("a needle in flight", MISSED, async || has_more()).await?;
     cluster.kill(primary)?;
     cluster.thaw(copy)?;
     if put.await?.is_ok() {
-        // On a busy machine the kill is late: the write has moved to a volume whose nodes all accept it, and is in both
-        // copies.
+        // On a busy machine the kill can come too late. The write was then retried on another volume and acknowledged,
+        // so it must be readable without the primary.
         let reader = cluster.s3(copy);
         let is_read = async || reader.get(BUCKET, "in-flight").await.is_ok_and(|found| found.as_ref() == Some(&body));
         wait_until("the acknowledged write being read without its primary", MISSED, is_read).await?;
@@ -335,7 +336,7 @@ async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()>
         let held = scene.states_of(asked, primary)?;
         Ok(held.into_iter().filter(|volume| volume["copies"][0]["node"] == primary).collect())
     };
-    ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "it leads no open volume");
+    ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "the node has no open volume");
     parting.cut()?;
     load.acknowledged(30).await?;
     wait_until("its volumes being sealed without it", MISSED, async || {
@@ -357,8 +358,8 @@ async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()>
     scene.judge(load, "partitioned primary").await
 }
 
-/// Clients can't write to a volume while one of its nodes is missing, so no failed append causes a seal. If the node
-/// stays down, the volume is still sealed, shown to the operator, and copied to another node.
+/// Clients do not write to a volume while one of its nodes is missing, so no append fails and triggers a seal. If the
+/// node stays down, the volume must still be sealed, shown to the operator, and copied to another node.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_volume_whose_second_copy_is_gone_is_sealed_shown_and_copied() -> Result<()> {
     let options = ClusterOptions {
@@ -472,7 +473,7 @@ async fn a_failing_disk(
     scene.cluster.set_wrapper(Some((victim.to_owned(), words)));
     scene.cluster.spawn(victim)?;
     load.acknowledged(40).await?;
-    // Some of its volumes have failed by now, and are no longer written.
+    // Appends to some of the node's volumes have failed by now, so these volumes must get sealed.
     let [asked, _] = others(victim);
     wait_until("the seal of one of its volumes", MISSED, async || {
         let Ok(held) = scene.states_of(asked, victim) else { return false };

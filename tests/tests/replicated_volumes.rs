@@ -33,7 +33,7 @@ async fn create_bucket(cluster: &Cluster, node: &str, name: &str, code: &str) ->
     Ok((response.status.as_u16(), response.text().to_string()))
 }
 
-/// Waits until every node knows all others as live: before that, a replica code may not be satisfiable.
+/// Waits until every node sees all others as live. Before that, a replica code may be refused as unsatisfiable.
 async fn all_nodes_live(cluster: &Cluster) -> Result<()> {
     let heard = |node: &str| -> Option<bool> {
         let output = cluster.cli_at(node, &["node", "list", "--json"]).ok()?;
@@ -44,7 +44,8 @@ async fn all_nodes_live(cluster: &Cluster) -> Result<()> {
     wait_until("all nodes being live", RECONCILED, async || nodes.iter().all(|node| heard(node) == Some(true))).await
 }
 
-/// Checks that the copies of a volume, counted as `x`, `y` and `z`, are those of its replica code.
+/// Checks that the copies of a volume match its replica code. The three digits count the additional copies in other
+/// datacenters, in other racks, and in the primary's rack.
 fn check_copies(volume: &Value, datacenter: &str) -> Result<()> {
     let copies = volume["copies"].as_array().context("a volume has copies")?;
     let text = |copy: &Value, field: &str| copy[field].as_str().unwrap_or_default().to_owned();
@@ -234,7 +235,8 @@ async fn damaged_replicas_are_repaired_while_reads_use_another_one() -> Result<(
         let key = format!("key-{number}");
         cluster.s3("dc-a-1").put(BUCKET, &key, describing_body(&key, number, 9000)).await?;
     }
-    // Volumes with data whose primary is dc-a-1: one byte of each file there is flipped.
+    // Find the volumes that have data and whose primary is dc-a-1. Then flip one byte in each of their files on that
+    // node.
     let mut flipped = Vec::new();
     for volume in volumes(&cluster, "dc-a-1")? {
         let primary = &volume["copies"][0];

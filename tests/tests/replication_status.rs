@@ -1,6 +1,7 @@
-//! If a bucket has a replication configuration, `x-amz-replication-status` reports the replication between datacenters:
-//! PENDING while a datacenter does not have an object, COMPLETED when all have it, REPLICA in the others. `replication
-//! status` shows what is lost with a datacenter that is destroyed directly after a write.
+//! If a bucket has a replication configuration, `x-amz-replication-status` reports the replication between datacenters.
+//! The origin reports PENDING until all datacenters have the object, and then COMPLETED. The other datacenters report
+//! REPLICA. A second test checks that `meridian replication status` shows what is lost if a datacenter is destroyed
+//! directly after a write.
 
 use std::time::Duration;
 
@@ -40,8 +41,8 @@ async fn replication_status_is_pending_until_every_datacenter_has_the_object() -
     cluster.stop("dc-b")?;
     put("/photos/kept/1", "x").await?.ok()?;
     put("/photos/other", "x").await?.ok()?;
-    assert_eq!(status(&a, "/photos/kept/1").await?.as_deref(), Some("PENDING"), "dc-b is down");
-    assert_eq!(status(&a, "/photos/other").await?, None, "no rule matches this key");
+    assert_eq!(status(&a, "/photos/kept/1").await?.as_deref(), Some("PENDING"), "not pending while dc-b is down");
+    assert_eq!(status(&a, "/photos/other").await?, None, "a key that matches no rule has a status");
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
     let is =

@@ -1,5 +1,5 @@
-//! The blob API through real sockets: every form of a URL, stored attributes, conditions, invalid input, other nodes
-//! and datacenters.
+//! End-to-end tests of the blob API, which addresses each blob by a file id (fid). They cover every form of a URL,
+//! stored attributes, conditions, invalid input, and access through other nodes and datacenters.
 
 use std::time::Duration;
 
@@ -54,7 +54,8 @@ async fn blobs_are_written_read_and_deleted_by_every_url_form() -> Result<()> {
     let cluster = dev(1).await?;
     let a = rest(&cluster, "dc-a");
     let path = assign(&a, "").await?;
-    let headers = [("content-type", "text/x-poem"), ("content-md5", "XUFAKrxLKna5cZ2REBfFkg==")]; // of "hello"
+    // The Content-MD5 is that of "hello".
+    let headers = [("content-type", "text/x-poem"), ("content-md5", "XUFAKrxLKna5cZ2REBfFkg==")];
     let stored = put(&a, &format!("{path}?ts=784111777"), &headers, "hello").await?;
     let etag = stored["eTag"].as_str().context("an ETag")?.to_owned();
     assert_eq!(stored, json!({ "name": "", "size": 5, "eTag": etag }));
@@ -118,7 +119,8 @@ async fn blobs_are_written_read_and_deleted_by_every_url_form() -> Result<()> {
 async fn blobs_support_forms_fid_ranges_large_bodies_and_expiry() -> Result<()> {
     let cluster = dev(1).await?;
     let a = rest(&cluster, "dc-a");
-    // Three fids: the second and third are the first with a suffix. Suffixes from the next power of two on are invalid.
+    // `count=3` assigns three fids: the first one, and the same with the suffixes `_1` and `_2`. The count is rounded
+    // up to a power of two, so `_4` is the first invalid suffix.
     let assigned = a.json("/dir/assign?count=3&pretty=y").await?;
     assert_eq!(assigned["count"], 3);
     let first = assigned["fid"].as_str().context("a fid")?;
@@ -147,7 +149,7 @@ async fn blobs_support_forms_fid_ranges_large_bodies_and_expiry() -> Result<()> 
     let cut = a.call(Method::POST, &assign(&a, "").await?, &multipart, &form[..form.len() - 12]).await?;
     assert_eq!(cut.status, 400, "{}", cut.text());
 
-    // Larger than a single read: pieces, and ranges across them.
+    // This blob is larger than one internal read, so it is sent in pieces. Some of the ranges cross piece boundaries.
     let large: Bytes = (0..5_000_000u32).map(|i| (i % 251) as u8).collect::<Vec<_>>().into();
     let path = assign(&a, "").await?;
     put(&a, &format!("{path}?fsync=true"), &[], large.clone()).await?;
@@ -158,7 +160,8 @@ async fn blobs_support_forms_fid_ranges_large_bodies_and_expiry() -> Result<()> 
         assert_eq!(part.body, large.slice(from..=to), "{range}");
     }
 
-    // A blob with a time to live of a minute exists; its expiration is covered by unit tests, which control the clock.
+    // Check only that a blob with a time to live can be read. Unit tests cover its expiry, because they can control the
+    // clock.
     let path = assign(&a, "?ttl=1m").await?;
     put(&a, &format!("{path}?ttl=1m"), &[], "short").await?;
     assert_eq!(a.get(&path).await?.ok()?.text(), "short");
@@ -222,7 +225,7 @@ async fn invalid_blob_requests_are_rejected_with_the_matching_status() -> Result
     assert_eq!(put(&[("content-type", "multipart/mixed; boundary=x")], hello()).await?, 415);
     assert_eq!(put(&[("content-type", "multipart/form-data")], hello()).await?, 400);
     assert_eq!(put(&[("content-encoding", "gzip")], hello()).await?, 415);
-    // Refused because of its length: the response is sent before the body, and the connection is closed.
+    // A blob that is too large is refused from its Content-Length alone, before any of its body is sent.
     let mut large = TcpStream::connect(a.address()).await?;
     let head = format!("PUT {fresh} HTTP/1.1\r\nhost: {}\r\ncontent-length: {}\r\n\r\n", a.address(), (16 << 20) + 1);
     large.write_all(head.as_bytes()).await?;
@@ -289,7 +292,8 @@ async fn blobs_and_their_deletes_reach_every_node_and_datacenter() -> Result<()>
         }
         let elsewhere = b1.call(Method::PUT, &path, &[], "x").await?;
         assert_eq!(elsewhere.status, StatusCode::CONFLICT, "{}", elsewhere.text());
-        // Deleted through a mirror: the owner deletes it, and the others follow.
+        // dc-b has only a mirror, so it forwards the delete to dc-a, which owns the volume. The mirror drops the blob
+        // later.
         let deleted = b1.call(Method::DELETE, &path, &[], Bytes::new()).await?;
         assert_eq!(deleted.status, StatusCode::ACCEPTED, "{}", deleted.text());
         for node in [a1, a2] {
@@ -325,7 +329,7 @@ async fn blobs_are_served_by_mirrors_while_their_datacenter_is_down() -> Result<
     cluster.kill("dc-a")?;
     let b = rest(&cluster, "dc-b");
     wait_body(&b, &path, b"survives").await?;
-    // The owner can't be reached: the delete is refused.
+    // The delete is refused, because dc-a owns the volume and can't be reached.
     let refused = b.signed((&keys.0, &keys.1)).call(Method::DELETE, &path, &[], Bytes::new()).await?;
     assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE, "{}", refused.text());
     let lost = format!("/{}", "257,ffffff01020304");
@@ -353,7 +357,7 @@ async fn blob_writes_need_a_token_or_a_signature_except_in_dev_mode() -> Result<
     put(&a, &format!("{second}?jwt={token}"), &[], "by query").await?;
     let other = signed.json("/dir/assign").await?;
     let other = format!("/{}", other["fid"].as_str().context("a fid")?);
-    assert_eq!(status(&a, Method::PUT, &other, &[("authorization", &bearer)]).await?, 403, "a token of other fids");
+    assert_eq!(status(&a, Method::PUT, &other, &[("authorization", &bearer)]).await?, 403, "wrong token accepted");
     put(&signed, &other, &[], "by signature").await?;
     // Reads need only the fid; deletes need the same authorisation as writes.
     assert_eq!(a.get(&other).await?.ok()?.text(), "by signature");

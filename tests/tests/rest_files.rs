@@ -69,8 +69,7 @@ async fn files_and_s3_objects_are_the_same() -> Result<()> {
     call(&rest, Method::PUT, path, &[("if-match", &etag)], "changed").await?.ok()?;
     assert_eq!(s3.get("docs", "a/by-s3.txt").await?, Some(Bytes::from("changed")));
 
-    // Appended bytes follow the existing ones, and the type and metadata are kept; if the file does not exist, it is
-    // created.
+    // An append keeps the content type and the metadata. It creates the file if it does not exist.
     put(&rest, "/buckets/docs/a/b%20c.md?op=append", " two").await?;
     put(&rest, "/buckets/docs/a/b%20c.md?op=append", " three").await?;
     let read = rest.get("/buckets/docs/a/b%20c.md").await?.ok()?;
@@ -178,7 +177,7 @@ async fn a_file_with_a_ttl_expires() -> Result<()> {
         refused = response.ok().filter(|response| response.status.as_u16() != 201);
         refused.is_none()
     };
-    // The other datacenters must be known to support a time to live.
+    // Retry, because the write is refused until all datacenters are known to support a time to live.
     wait_until("a file with a ttl", EXPIRED, is_written).await?;
     call(&rest, Method::PUT, "/buckets/docs/long?ttl=1h", &[], "long").await?.ok()?;
     put(&rest, "/buckets/docs/kept", "kept").await?;
@@ -200,7 +199,7 @@ async fn a_file_with_a_ttl_expires() -> Result<()> {
 async fn invalid_file_requests_are_rejected_with_the_matching_status() -> Result<()> {
     let (cluster, rest) = start().await?;
     put(&rest, "/buckets/docs/k", "here").await?;
-    // Unsigned, or signed with an unknown key.
+    // Requests that are unsigned, or signed with an unknown key, are refused.
     let plain = Rest::new(&cluster.rest("dc-a"));
     assert_eq!(plain.get("/buckets/docs/k").await?.status.as_u16(), 403);
     let stranger = plain.signed(("AKNOBODY", "secret"));

@@ -1,5 +1,5 @@
-//! A datacenter permanently loses two of its three nodes under load, and continues from the remaining node
-//! (`explicit-restart`).
+//! A datacenter permanently loses two of its three nodes under load. `meridian repair restart-groups` restarts its raft
+//! groups from the remaining node (rule `explicit-restart`).
 //!
 //! `MERIDIAN_TEST_FULL=1` runs three datacenters instead of two, and writes more.
 
@@ -73,7 +73,8 @@ impl Load {
     }
 }
 
-/// Failed writes are not counted, because the nodes are about to be killed.
+/// Writes until `stop` is set, and returns the acknowledged writes. Failures are ignored, because the test kills nodes
+/// meanwhile.
 async fn write(prefix: String, s3: Vec<S3>, stop: Arc<AtomicBool>, count: Arc<AtomicUsize>) -> Written {
     let mut written = Vec::new();
     for step in 0.. {
@@ -95,7 +96,7 @@ fn json(cluster: &Cluster, node: &str, words: &[&str]) -> Result<Value> {
     serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Runs the command on the node that is left.
+/// Runs `repair restart-groups` with the configuration of the surviving node, dc-a-1.
 fn restart(cluster: &Cluster, lost: &str, more: &[&str]) -> Result<Output> {
     let config = cluster.node_directory("dc-a-1").join("node.toml").display().to_string();
     let words = ["repair", "restart-groups", "--config", &config, "--lost", lost];
@@ -257,7 +258,8 @@ async fn grow_again(cluster: &mut Cluster, written: &Written) -> Result<()> {
         cluster.join(new)?;
     }
     cluster.wait_ready().await?;
-    // Leaders are spread only when every group has its replicas.
+    // Leaders are rebalanced only after every group has all its replicas. So once a new node leads, the groups are
+    // complete.
     let leads = |node: &&str| {
         let nodes = json(cluster, "dc-a-1", &["node", "list"]).unwrap_or_default();
         let listed = nodes.as_array().into_iter().flatten().find(|listed| listed["name"] == **node);

@@ -1,5 +1,6 @@
-//! A datacenter restarts with an old copy of its disk (rollback-detected, fault 37): it reports this, continues its log
-//! under a new incarnation and in new volumes, the others lose nothing, and no cursor skips its later writes.
+//! A datacenter restarts from an old copy of its disk (rule `rollback-detected`, fault 37). It must report this, and
+//! continue with a new incarnation of its replication log and with new volumes. The other datacenters must lose
+//! nothing, and their read positions in its log (cursors) must not skip its later writes.
 //!
 //! Real processes. Each step waits for the effects of its actions, with a timeout.
 
@@ -19,9 +20,9 @@ const BUCKET: &str = "lives";
 /// Writes after the restore. They outnumber the lost writes, so that the log grows past the others' cursors.
 const WRITES_SINCE: usize = 40;
 const FORGOTTEN: usize = 10;
-/// Too large to be stored in the log.
+/// Too large to be stored inline in a log entry, so the object's bytes go to a volume.
 const BLOB_SIZE_BYTES: usize = 100_000;
-/// Identifies the volumes of dc-a: the low byte of their ids.
+/// The id of dc-a. It is also the low byte of the ids of dc-a's volumes.
 const DATACENTER_ID: u32 = 1;
 const SETTLE: Duration = Duration::from_secs(30);
 
@@ -100,8 +101,8 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
         let shown = async || is_held(&cluster, asked).await;
         wait_until(&format!("status of {asked} showing the streams of dc-a as held"), NOTICE_DEADLINE, shown).await?;
     }
-    // The streams are still held although the log is longer than the cursors by now, because its entries have another
-    // history.
+    // The log of dc-a has now grown past the cursors of the others. Replication from it must still be held (stopped),
+    // because the entries at those positions belong to another history.
     for datacenter in ["dc-b", "dc-c"] {
         let s3 = cluster.s3(datacenter);
         for number in 0..FORGOTTEN {
@@ -115,7 +116,7 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
     let crosses = async || a.get(BUCKET, "from-b").await.is_ok_and(|found| found.is_some());
     wait_until("a write of dc-b in dc-a", CONVERGE_DEADLINE, crosses).await?;
 
-    // The next start is an ordinary one.
+    // Another restart must be an ordinary one, which keeps everything that was written after the restore.
     cluster.stop("dc-a")?;
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
@@ -153,8 +154,8 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     cluster.stop("dc-a")?;
     copy(&data, &saved)?;
-    // The copy is only one start old. A start from it gets the same boot counter as the following start, so the counter
-    // does not reveal the rollback.
+    // The copy is only one start old. A start from the copy gets the same boot counter as the start below, so the
+    // counter does not reveal the rollback.
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     a.put(BUCKET, &forgotten, body("f")).await?;

@@ -198,7 +198,8 @@ fn comparable(response: HttpResponse) -> (StatusCode, Vec<(String, String)>, Byt
     (response.status, headers, response.body)
 }
 
-/// Most GETs are handled by a fast path; any header that it does not support selects the general one.
+/// Most GETs are handled by a fast path. A header that the fast path does not support, here `pragma`, selects the
+/// general path.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_get_fast_path_returns_the_same_responses_as_the_general_one() -> Result<()> {
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
@@ -238,7 +239,7 @@ async fn the_get_fast_path_returns_the_same_responses_as_the_general_one() -> Re
     for (bucket, key, headers, body) in &objects {
         s3.call(Method::PUT, &object_path(bucket, key), headers, body.clone()).await?.ok()?;
     }
-    // The same for PUTs. The bucket has no versioning, because version ids would differ.
+    // Compare the two paths for PUTs too. Use the bucket without versioning, because version ids would differ.
     for headers in [&[][..], &[("content-type", "text/plain"), ("x-amz-checksum-crc32", "NSRBwg==")][..]] {
         for key in ["put", "put?x-id=PutObject"] {
             let (path, more) = (format!("/plain/{key}"), [headers, &[("pragma", "no-cache")][..]].concat());
@@ -248,7 +249,8 @@ async fn the_get_fast_path_returns_the_same_responses_as_the_general_one() -> Re
             ]
             .map(|response| {
                 let mut all = comparable(response);
-                all.1.retain(|(name, _)| name != "x-meridian-token"); // contains its own stamp
+                // Ignore the token, because it contains the timestamp of each write.
+                all.1.retain(|(name, _)| name != "x-meridian-token");
                 all
             });
             assert_eq!(plain, general, "{path}");
@@ -266,7 +268,8 @@ async fn the_get_fast_path_returns_the_same_responses_as_the_general_one() -> Re
                     let is_error = response.status.is_client_error();
                     let mut all = comparable(response);
                     if is_error {
-                        all.2 = Bytes::new(); // contains the request id
+                        // Ignore the body of an error, because it contains the request id.
+                        all.2 = Bytes::new();
                         all.1.retain(|(name, _)| name != "content-length");
                     }
                     all

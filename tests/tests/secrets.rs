@@ -1,6 +1,7 @@
-//! The secrets of a cluster rotate while clients work, and previously sealed data stays readable.
+//! Rotates the secrets of a cluster while clients work. Data that was encrypted (sealed) under older keys must stay
+//! readable.
 //!
-//! `MERIDIAN_TEST_FULL=1` runs the rotations with two datacenters of three nodes, otherwise with one.
+//! The rotations run with one datacenter of three nodes, or with two such datacenters if `MERIDIAN_TEST_FULL=1`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use tokio::task::JoinSet;
 
 const BUCKET: &str = "sealed";
 const ENCRYPTED: (&str, &str) = ("x-amz-server-side-encryption", "AES256");
-/// A user whose secret key is sealed in the catalog.
+/// The access key and secret key of a user. The catalog stores the secret key encrypted under the cluster key.
 const USER: (&str, &str) = ("LOADKEY", "load-secret");
 const CLIENTS: usize = 3;
 /// Pause of a client between two objects, and before it sends a request to the next node.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Timeout of everything that is awaited.
+/// Timeout of every wait in these tests.
 const SETTLED: Duration = Duration::from_secs(120);
 
 type Written = BTreeMap<String, Bytes>;
@@ -42,7 +43,7 @@ async fn served(nodes: &[S3], first: usize, (method, path): (Method, &str), body
 
 async fn read(nodes: &[S3], first: usize, (key, expected): (&str, &Bytes)) -> Result<()> {
     let found = served(nodes, first, (Method::GET, &object_path(BUCKET, key)), &Bytes::new()).await?;
-    ensure!(found.status == StatusCode::OK, "{key} was acknowledged: {} {}", found.status, found.text());
+    ensure!(found.status == StatusCode::OK, "can't read acknowledged {key}: {} {}", found.status, found.text());
     ensure!(found.body == *expected, "{key} has wrong content");
     Ok(())
 }
@@ -201,7 +202,7 @@ async fn every_secret_rotates_while_clients_work() -> Result<()> {
     .await?;
     clients.go_on().await?;
 
-    // A new CA, whose first certificates expire soon.
+    // Rotate to a new CA. Its first certificates last only 20 days, so the status must warn about their expiry.
     run(&cluster, &["secrets", "rotate", "certificates", "--new-ca", "--retire", "--days", "20"])?;
     clients.go_on().await?;
     let warns = async || run(&cluster, &["status"]).is_ok_and(|text| text.contains("CERTIFICATES EXPIRE in"));
@@ -222,7 +223,7 @@ async fn every_secret_rotates_while_clients_work() -> Result<()> {
     clients.go_on().await?;
     let written = clients.end().await?;
 
-    // All nodes start with the new secrets alone.
+    // Restart all nodes, to check that they work with only the new secrets.
     cluster.kill_all()?;
     cluster.spawn_all()?;
     cluster.wait_ready().await?;
@@ -305,7 +306,8 @@ async fn a_cluster_key_is_retired_when_nothing_is_sealed_under_it() -> Result<()
     let source = format!("/{BUCKET}/old");
     let headers = [ENCRYPTED, ("x-amz-copy-source", source.as_str()), ("x-amz-metadata-directive", "REPLACE")];
     a.call(Method::PUT, &path, &headers, Bytes::new()).await?.ok()?;
-    // The replaced version is kept until both datacenters have the new one.
+    // This takes a while: the replaced version still needs the old key, and is kept until both datacenters have the new
+    // version.
     wait_until("the old key being retired", 3 * SETTLED, async || refusal().is_ok_and(|refused| refused.is_none()))
         .await?;
 

@@ -1,5 +1,6 @@
-//! A session moves between regions and never reads older data than before: the `x-meridian-token` of a response is sent
-//! as `x-meridian-after` (session-waits-for-token), with real processes.
+//! A client session moves between datacenters and never reads older data than before (rule `session-waits-for-token`).
+//! For this, the client sends the `x-meridian-token` of each response as `x-meridian-after` in its next request. Uses
+//! real processes.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,7 @@ async fn sessions_read_in_every_datacenter_what_they_have_seen() -> Result<()> {
     // With this delay, a read without a token in another datacenter misses the write.
     linked.all_links().for_each(|link| link.set_delay(Direction::Backward, Duration::from_millis(60)));
     let (a, b, c) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"), linked.cluster.s3("dc-c"));
-    // This includes the catalog: the bucket does not exist before its creation has arrived.
+    // Tokens cover bucket metadata too. Without the token, dc-c would not know the new bucket yet.
     let created = a.call(Method::PUT, &format!("/{BUCKET}"), &[], Bytes::new()).await?.ok()?;
     let mut after = token(&created)?;
     call(&c, Method::HEAD, &format!("/{BUCKET}"), &after, "").await?.ok().context("the bucket in dc-c")?;
@@ -51,7 +52,7 @@ async fn sessions_read_in_every_datacenter_what_they_have_seen() -> Result<()> {
         early += usize::from(call(reader, Method::GET, &path, "", "").await?.text() != body);
         let read = call(reader, Method::GET, &path, &after, "").await?.ok()?;
         ensure!(read.text() == body, "round {round}: read {} after the write", read.text());
-        // Values that were only read are also visible elsewhere.
+        // The token of a read works like that of a write: the third datacenter must return the value that was read.
         let read = call(third, Method::GET, &path, &token(&read)?, "").await?.ok()?;
         ensure!(read.text() == body, "round {round}: the third region shows {}", read.text());
 
@@ -125,8 +126,8 @@ async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()
     a.create_bucket(BUCKET).await?;
     replicate(&linked.cluster, "dc-a", &ALL, &ALL).await?;
     let path = object_path(BUCKET, "far");
-    // The first of a node's two ports carries logs, the second one bytes and forwarded requests.
-    // The link to dc-c is cut too, because dc-c would relay the log.
+    // Each node has two proxied ports. The first carries logs; the second carries object data and forwarded requests.
+    // Cut only the first. Cut it towards dc-c too, because dc-c would relay the log.
     let logs = || linked.asks("dc-b", "dc-a").take(1).chain(linked.asks("dc-b", "dc-c").take(1));
     sever(logs());
     let body: Vec<u8> = (0..12_000_000u32).map(|at| (at ^ (at >> 9)) as u8).collect();
@@ -137,7 +138,7 @@ async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()
     let read = call(&b, Method::GET, &path, &after, "").await?.ok()?;
     ensure!(began.elapsed() >= Duration::from_millis(700), "it did not wait: {:?}", began.elapsed());
     ensure!(read.body == body, "wrong body of {} bytes", read.body.len());
-    // The session continues from there.
+    // The token of a forwarded read works for the following requests too.
     let next = token(&read)?;
     let head = call(&b, Method::HEAD, &path, &next, "").await?.ok()?;
     ensure!(head.header("content-length") == Some("12000000") && head.body.is_empty(), "{head:?}");

@@ -19,7 +19,8 @@ const NODES: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
 const BUCKET: &str = "photos";
 
 fn options() -> ClusterOptions {
-    // One copy of the bytes, so that writes only wait for elections.
+    // Keep only one copy of the bytes. After a node fails, writes then wait only for raft elections, not for volume
+    // replicas.
     ClusterOptions { datacenters: 1, nodes: 3, partitions: 4, code: Some("000"), ..ClusterOptions::new(Shape::Nodes) }
 }
 
@@ -53,7 +54,7 @@ async fn read(cluster: &Cluster, node: &str, range: impl IntoIterator<Item = usi
 
 fn status(cluster: &Cluster, node: &str) -> Result<Value> {
     let output = cluster.cli_at(node, &["status", "--json"])?;
-    // Exit code 1 means that something is missing, as after the loss of a node.
+    // Ignore the exit code. It is 1 whenever something is missing, as after the loss of a node.
     serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
@@ -64,7 +65,7 @@ fn leaders(status: &Value) -> Vec<u64> {
     partitions.iter().filter_map(|partition| partition["leader"].as_u64()).collect()
 }
 
-/// The duration until a write of a new key succeeds through `node`.
+/// Writes twelve new keys through `node`, with retries, and returns how long that took.
 async fn first_write(cluster: &Cluster, node: &str, from: usize) -> Result<Duration> {
     let (started, client) = (Instant::now(), cluster.s3(node));
     // At least one key in each partition, because all of them must accept writes again.
@@ -133,7 +134,7 @@ async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> 
     let mut cluster = Cluster::start(options()).await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     let mut written = 0;
-    // Each node once: another node must take over the partitions that it led.
+    // Kill each node once. Another node must take over the partitions that it led.
     for killed in [NODES[1], NODES[0], NODES[2]] {
         let left: Vec<&str> = NODES.into_iter().filter(|node| *node != killed).collect();
         let survivors = written..written + 20;
@@ -162,8 +163,9 @@ async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> 
     Ok(())
 }
 
-/// One node is down while others write. The other two lose power, and one of them loses its disk. That node has
-/// forgotten what it had confirmed, and must not form a majority with the node that was down.
+/// One node is down while the other two accept writes. Those two then lose power, and one of them also loses its disk.
+/// The node with the new disk has forgotten what it had confirmed. It must not form a majority with the node that was
+/// down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Result<()> {
     const ROUNDS: usize = 24;
@@ -203,14 +205,15 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
     // The registry must still know every used volume. Otherwise it would issue the same id again.
     let known = volumes(&cluster, behind)?;
     let is_known = |volume: &Value| known.iter().any(|it| it["volume"] == volume["volume"]);
-    let mut used = issued.iter().filter(|volume| volume["committed"].as_u64() > Some(64)); // more than a header
+    // A volume was used if it is longer than its 64-byte header.
+    let mut used = issued.iter().filter(|volume| volume["committed"].as_u64() > Some(64));
     ensure!(used.all(is_known), "{issued:?} before, and {known:?} now");
     write(&cluster, &[behind, intact], OBJECTS..OBJECTS + 20).await?;
     read(&cluster, behind, 0..OBJECTS + 20).await
 }
 
-/// The default code keeps a second copy on another node. The last bytes of the failed node's volumes can be read once
-/// these are sealed: until then, no remaining node knows that they are committed.
+/// The default replica code keeps a second copy on another node. The last bytes of the failed node's volumes are
+/// readable only after these volumes are sealed. Until then, no remaining node knows that those bytes are committed.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_objects_stay_readable_without_one_node() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { code: None, ..options() }).await?;
@@ -288,7 +291,7 @@ async fn three_datacenters_of_three_nodes_replicate_to_each_other() -> Result<()
     let mut cluster =
         Cluster::start(ClusterOptions { datacenters: 3, partitions: 2, code: Some("200"), ..options() }).await?;
     cluster.s3("dc-a-2").create_bucket(BUCKET).await?;
-    // Through every node of dc-a, so that each of them has volumes that the others must mirror.
+    // Write through every node of dc-a, so that each of them has volumes that the other datacenters must mirror.
     write(&cluster, &NODES, 0..30).await?;
     cluster.wait_replicated("dc-b", &[])?;
     cluster.s3("dc-b-3").put(BUCKET, "of-b", body(3)).await?;
@@ -299,7 +302,7 @@ async fn three_datacenters_of_three_nodes_replicate_to_each_other() -> Result<()
     for node in ["dc-a-1", "dc-c-3"] {
         assert_eq!(cluster.s3(node).get(BUCKET, "of-b").await?, Some(body(3)), "{node}");
     }
-    // Gossip may briefly treat a stalled node as failed, and a listing may show that state.
+    // Poll the status, because gossip may briefly report a stalled node as failed.
     let mut last = Value::Null;
     let is_well = async || {
         last = response(&cluster, "dc-c-2", &["replication", "status", "--json"]);
@@ -371,7 +374,7 @@ async fn nodes_are_listed_and_marked_as_draining() -> Result<()> {
     Ok(())
 }
 
-/// A node with a lower feature level represents a node of an older release.
+/// Simulates a node of an older release by limiting its feature level (`feature_level_max`).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_feature_is_used_once_all_nodes_understand_it_and_then_no_older_node_starts() -> Result<()> {
     let old = NODES[2];
@@ -421,7 +424,7 @@ async fn a_node_waiting_for_a_quorum_can_be_stopped() -> Result<()> {
     wait_until("its end", STOPPED, async || has_ended()).await
 }
 
-/// The node that holds each mirror in dc-b of dc-a's volumes.
+/// For each mirror of dc-a's volumes: the node of dc-b that holds it, and whether that node is live.
 fn mirror_nodes(cluster: &Cluster) -> Result<Vec<(String, bool)>> {
     let output = cluster.cli_at("dc-a-1", &["volume", "list", "--json"])?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -456,7 +459,7 @@ async fn mirrors_of_a_lost_node_are_rebuilt_on_others() -> Result<()> {
     .await?;
     let others = async || mirror_nodes(&cluster).is_ok_and(|all| all.iter().all(|(node, live)| *node != lost && *live));
     wait_until("all mirrors on live nodes", SETTLED, others).await?;
-    // The bytes are in dc-b: they are not fetched from dc-a any more.
+    // Stop dc-a, to check that dc-b stores the bytes itself.
     for node in NODES {
         cluster.kill(node)?;
     }

@@ -1,8 +1,8 @@
-//! Slow clients beside ordinary ones: no request is refused or delayed because of them, and the memory of the node
-//! stays limited. Runs alone, because other load would distort the results.
+//! Runs slow clients beside ordinary ones. No request may be refused or delayed because of the slow clients, and the
+//! memory of the node must stay limited. Runs alone, because other load would distort the results.
 //!
-//! `SLOW_CLIENTS=full` runs the size in the specification, alternating with and without slow clients
-//! (`make slow-clients`).
+//! `SLOW_CLIENTS=full` (`make slow-clients`) uses 2,000 slow readers and 500 slow writers. It runs five rounds, each
+//! without and then with the slow clients.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const MIB: usize = 1 << 20;
 const FILM_SIZE: usize = 64 * MIB;
-/// A blob has less than 16 MiB.
+/// Just below the size limit of a blob, which is 16 MiB.
 const UPLOAD_SIZE: usize = 15 * MIB;
 const READ_RATE: usize = 16_000;
 const WRITE_RATE: usize = 40_000;
-/// A request without headers of its own.
+/// No additional request headers.
 const PLAIN: &[(&str, &str)] = &[];
-/// The limit for each node, in bytes.
+/// The memory limit of the node, in bytes.
 const MEMORY_MAX: u64 = 500_000_000;
 
 struct Size {
@@ -69,7 +69,7 @@ impl Targets {
         Ok(Self { s3, rest, blob, upload, hash: PayloadHash::of(&vec![0; UPLOAD_SIZE]) })
     }
 
-    /// Reads of every kind, in turn.
+    /// A slow read. `number` selects the kind: whole object, range, encrypted object, blob or file.
     fn read(&self, number: usize) -> Result<SlowRequest> {
         let (film, range) = (object_path("slow", "film"), [("range", "bytes=1000001-")]);
         let (client, path, headers) = match number % 5 {
@@ -83,7 +83,7 @@ impl Targets {
         Ok(SlowRequest { address: client.address().to_owned(), head, body_size: 0, bytes_per_second: READ_RATE })
     }
 
-    /// Writes of every kind, in turn.
+    /// A slow write. `number` selects the kind: object, part, encrypted object, blob or file.
     async fn write(&self, number: usize) -> Result<SlowRequest> {
         let encrypted = [("x-amz-server-side-encryption", "AES256")];
         let part = format!("/slow/parts?partNumber={}&uploadId={}", number + 1, self.upload);

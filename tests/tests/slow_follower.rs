@@ -1,6 +1,6 @@
-//! A node that was down for a long time catches up over a slow link. It needs a copy of a partition's state, because
-//! the entries that it has missed were trimmed from the log. That copy takes longer than any single call may last (ADR
-//! 0138).
+//! A node that was down for a long time catches up over a slow link. It needs a raft snapshot of a partition, because
+//! the entries that it missed were trimmed from the log. The transfer takes longer than the timeout of any single call
+//! (ADR 0138).
 //!
 //! `MERIDIAN_TEST_FULL=1` uses a link of 0.5 MB/s, and takes seven minutes. Otherwise the link is eight times as fast.
 
@@ -14,17 +14,18 @@ use meridian_tests::{Cluster, ClusterOptions, NodeLinks, S3, Shape, object_path,
 
 const BUCKET: &str = "large-rows";
 const NODES: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
-/// About 6 KB of metadata and tags each: 36 MB in all. With its part of the replication log, the state is twice as
-/// large.
+/// Each object has about 6 KB of metadata and tags, 36 MB in all. The snapshot is twice as large, because it also
+/// contains the partition's replication log.
 const OBJECTS: usize = 6_400;
 /// Each object is overwritten, so that the log is longer than the state, and is trimmed.
 const ROUNDS: usize = 2;
 const WRITES_AT_ONCE: usize = 32;
 const LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(4_000_000).expect("above 0");
 const SLOW_LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(500_000).expect("above 0");
-/// Over the slow link the copy takes about 180 s, longer than any single call.
+/// Timeout of the snapshot transfer. Over the slow link it takes about 180 s.
 const COPIED: Duration = Duration::from_secs(400);
-/// Time until the raft log is trimmed. It is kept for a member that responded recently, and this is checked every 10 s.
+/// Time until the raft log is trimmed. The leader keeps the log for a member that responded recently, and checks this
+/// every 10 s.
 const TRIMMED: Duration = Duration::from_secs(25);
 /// Maximum bytes sent until the node has caught up. A copy that restarted would exceed this.
 const BYTES_MAX: u64 = 130 << 20;
@@ -88,7 +89,8 @@ async fn a_follower_behind_a_slow_link_catches_up() -> Result<()> {
     wait_until("a write", WRITES_GO_ON, async || put(&clients[1], OBJECTS + 1, 0).await.is_ok()).await?;
     let sent = links.delivered_bytes() - before;
     ensure!(sent < BYTES_MAX, "{sent} bytes were sent: the snapshot transfer restarted");
-    // The ends of the lost node's open volumes can be read once these are sealed.
+    // Retry the reads: the last bytes of the killed node's open volumes are readable only after these volumes are
+    // sealed.
     wait_until("reads at the slow node", WRITES_GO_ON * 2, async || read(&cluster.s3(slow)).await.is_ok()).await?;
     read(&cluster.s3(slow)).await
 }

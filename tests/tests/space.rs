@@ -57,7 +57,8 @@ async fn write_blob(rest: &Rest, body: Bytes) -> Result<String> {
         if response.status == StatusCode::CREATED {
             return Ok(path);
         }
-        refused = response.text(); // the volume is full
+        // The assigned volume has become full, so try again with a new fid.
+        refused = response.text();
     }
     bail!("a blob: {refused}")
 }
@@ -84,7 +85,7 @@ async fn deleted_data_frees_its_space_in_every_datacenter_and_empty_volumes_are_
         Ok(())
     };
     stream::iter(deleted).map(delete).buffered(WRITERS).try_collect::<Vec<()>>().await?;
-    // Open volumes return no space: there are two of each datacenter, with at most 4 MiB each.
+    // Allow 10 MiB for open volumes, which return no space. Each datacenter has two of them, with at most 4 MiB each.
     let is_returned =
         |node: &str, peak: u64| occupied(&cluster, node).is_ok_and(|occupied| occupied < peak / 4 + (10 << 20));
     wait_until("the space of deleted blobs", RETURNED, async || {
@@ -106,12 +107,12 @@ async fn deleted_data_frees_its_space_in_every_datacenter_and_empty_volumes_are_
     read_kept(&Rest::new(&cluster.rest("dc-b")).signed((&keys.0, &keys.1)), &paths).await
 }
 
-/// A small blob that remains among deleted ones occupies a whole block of the file system until the volume is packed.
-/// The node is killed while that happens: once, or 40 times with `MERIDIAN_TEST_FULL=1`.
+/// A small blob among deleted ones occupies a whole block of the file system, until its volume is compacted (packed).
+/// The test kills the node while it packs volumes: once, or 40 times with `MERIDIAN_TEST_FULL=1`.
 #[tokio::test(flavor = "multi_thread")]
 async fn small_blobs_that_remain_are_packed_and_survive_kills() -> Result<()> {
     let is_full = std::env::var_os("MERIDIAN_TEST_FULL").is_some();
-    // Only volumes that are full are packed, and the node fills two at a time.
+    // Only full volumes are packed, and the node fills two at a time. So the blobs must exceed the size of two volumes.
     let (count, kills, volume_size_mib) = if is_full { (150_000, 40, 32) } else { (6000, 1, 2) };
     let mut cluster = Cluster::create(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) })?;
     set_number(&cluster, "dc-a", "limits", "volume_size_mib", volume_size_mib)?;

@@ -1,7 +1,7 @@
-//! A tombstone is kept until every datacenter has it, and is then removed (reclaim-after-all-members): real processes,
-//! one of which is down.
+//! A tombstone is kept until every datacenter has it, and is then removed (rule `reclaim-after-all-members`). The test
+//! uses real processes, and stops one of them for a while.
 //!
-//! The content of a store is read from its metrics. Each step waits for the effects of its actions, with a timeout.
+//! The number of tombstones is read from the metrics. Each step waits for the effects of its actions, with a timeout.
 
 use std::time::Duration;
 
@@ -10,9 +10,11 @@ use meridian_tests::{Cluster, ClusterOptions, Shape, plain_get, wait_until};
 
 const BUCKET: &str = "graves";
 const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
-/// Timeout that covers two closed timestamps of each datacenter, their reports, and two rounds of requests for them.
+/// Timeout until a tombstone is removed. It covers two rounds in which each datacenter closes a timestamp, and the
+/// others fetch the report about it.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
-/// A stable time that is this old counts as stalled: it has not advanced for several rounds.
+/// The stable time is the time up to which every datacenter has every change. At this age it counts as stalled, because
+/// it has not advanced for several rounds.
 const STANDING_SECONDS: f64 = 12.0;
 
 /// The value of a gauge of a datacenter's node.

@@ -1,5 +1,5 @@
-//! Traces, with real processes and a receiver of OTLP in the test: one PUT is one trace, from the gateway over the
-//! replicas of the volume and the commit to the other datacenters.
+//! Tests tracing, with real processes and an OTLP receiver in the test. One PUT must produce one trace. It covers the
+//! gateway, the volume's replicas, the commit, and the arrival in the other datacenter.
 //!
 //! `MERIDIAN_TRACE_PICTURE=docs/images/trace.svg` draws the trace of the write for the documents.
 
@@ -171,8 +171,8 @@ async fn one_write_is_one_trace_across_datacenters() -> Result<()> {
     let cluster = start(Some(&endpoint)).await?;
     let s3 = cluster.s3("dc-a");
 
-    // Log entries carry the trace once every datacenter understands them. Until then a write is traced in only one
-    // datacenter.
+    // Retry with new traces. Log entries carry a trace id only once every datacenter is known to support it; until
+    // then, a trace ends in the first datacenter.
     let mut round = 0u32;
     let mut trace = String::new();
     let reaches_the_other = async || {

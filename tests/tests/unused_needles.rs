@@ -1,4 +1,5 @@
-//! Tests with real processes that the needles of failed writes are deleted in every datacenter, and nothing else is.
+//! A failed write leaves needles (blobs in a volume) that no object refers to. This test checks with real processes
+//! that they are deleted in every datacenter, and that nothing else is.
 //!
 //! `MERIDIAN_TEST_FULL=1` kills the node 25 times.
 
@@ -17,15 +18,16 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 const BUCKET: &str = "written";
-/// Three chunks.
+/// Large enough for three chunks, which have at most 4 MiB each.
 const OBJECT_SIZE: usize = 9 << 20;
 const WRITERS: u64 = 4;
-/// A short limit for the duration of a write. The search for unused needles starts at most a minute after it.
+/// A short limit for the duration of a write. The node starts to search for a write's unused needles at most a minute
+/// after this limit has passed.
 const WRITE_MS_MAX: i64 = 8_000;
 /// Timeout of the search, on a busy machine.
 const DELETED: Duration = Duration::from_secs(240);
 
-/// Sends the start of a body, until its first chunk is in a volume.
+/// Sends the first half of a PUT, and waits until its first chunk is in a volume. The upload is never completed.
 async fn begin_upload(cluster: &Cluster, s3: &S3) -> Result<TcpStream> {
     let before = committed_bytes(cluster)?;
     let hash = PayloadHash::of(&vec![0; OBJECT_SIZE]);

@@ -1,8 +1,8 @@
 //! A rolling upgrade under load: two datacenters of three nodes go from the previous release to this one, node by node.
 //!
-//! The previous release is the commit in `tests/previous-release`: the newest one that understands a lower feature
-//! level than this one. Its binary also creates the files of the cluster, as in a real installation. After each
-//! release, put the commit of that release into the file.
+//! The previous release is the commit in `tests/previous-release`. It is the newest release with a lower feature level
+//! (the version of commands and rows that it understands). Its binary also creates the files of the cluster, as in a
+//! real installation. After each release, put the commit of that release into the file.
 //!
 //! Invariants: no acknowledged object is ever missing or wrong at any node; every request is served by some node.
 
@@ -31,7 +31,7 @@ const CLIENTS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 /// Timeout of a request at all nodes of a datacenter, and of the effects of the start of a node.
 const SERVED: Duration = Duration::from_secs(60);
-/// Objects that are compared at the same time in the end.
+/// Number of concurrent reads in the final check of all objects.
 const READS_AT_ONCE: usize = 16;
 
 type Objects = BTreeMap<String, Bytes>;
@@ -52,7 +52,7 @@ async fn served(nodes: &[S3], first: usize, method: Method, path: &str, body: &B
 
 async fn read(nodes: &[S3], first: usize, (key, expected): (&str, &Bytes)) -> Result<()> {
     let found = served(nodes, first, Method::GET, &object_path(BUCKET, key), &Bytes::new()).await?;
-    ensure!(found.status == StatusCode::OK, "{key} was acknowledged: {} {}", found.status, found.text());
+    ensure!(found.status == StatusCode::OK, "can't read acknowledged {key}: {} {}", found.status, found.text());
     ensure!(found.body == *expected, "{key} has wrong content");
     Ok(())
 }
@@ -144,7 +144,7 @@ async fn nodes_are_upgraded_one_at_a_time_and_rolled_back_until_the_feature_leve
     }
     println!("{} objects were written during the upgrade", written.len());
 
-    // The previous release did not count the usage of buckets.
+    // The previous release did not count the usage of buckets, so the new one must count the existing objects too.
     let bytes = written.values().map(Bytes::len).sum::<usize>();
     for node in [FIRST[0], SECOND[0]] {
         let is_counted = async || usage(&cluster, node).is_some_and(|usage| usage["counting"] == false);
@@ -166,7 +166,7 @@ async fn upgrade(cluster: &mut Cluster, previous: &Path, before: u64) -> Result<
     let is_raised = async || level(cluster, one, "feature_level") > Some(before);
     wait_until("the new feature level", SERVED, is_raised).await?;
 
-    // From now on the previous release can't read the data that may be written.
+    // The nodes may now write data that the previous release can't read, so a rollback must be refused.
     cluster.stop(last)?;
     cluster.set_program(last, previous.to_owned());
     cluster.spawn(last)?;

@@ -1,5 +1,5 @@
-//! Usage and quotas over two datacenters: both count the same, a quota that is set in one is enforced in the other, and
-//! a node that was killed continues with the counts that it had.
+//! Tests usage and quotas with two datacenters. Both must report the same usage. A quota that is set in one is enforced
+//! in the other. The counts survive the kill of a node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 const BUCKET: &str = "counted";
 const BOTH: [&str; 2] = ["dc-a", "dc-b"];
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Rounds of writes, and the writes of a round, which go to different keys.
+/// The number of rounds, and the number of writes per round. The writes of one round go to different keys.
 const ROUNDS: usize = 6;
 const WRITES: usize = 40;
 const KEYS: u64 = 100;
@@ -96,7 +96,7 @@ async fn datacenters_count_the_same_and_enforce_a_quota_of_the_other() -> Result
         let is_counted = async || show(&cluster, datacenter).await.is_ok_and(|it| it["usage"]["counting"] == false);
         wait_until("everything to be counted", DEADLINE, is_counted).await?;
         let usage = show(&cluster, datacenter).await?["usage"].take();
-        ensure!(usage == expected, "{datacenter} counts {usage}, expected is {expected}");
+        ensure!(usage == expected, "{datacenter} counts {usage}, expected {expected}");
         ensure!(metric(&cluster, datacenter, "meridian_bucket_bytes").await? == bytes as f64);
         ensure!(metric(&cluster, datacenter, "meridian_bucket_objects").await? == objects as f64);
     }

@@ -1,5 +1,5 @@
-//! Verification over real processes: changed and lost bytes are found on every kind of copy, repaired from another
-//! copy, and reported with their object if no intact copy exists.
+//! Tests `meridian volume verify` with real processes. It must find changed and lost bytes on primaries, secondaries
+//! and mirrors, and repair them from another copy. If no intact copy exists, it must name the affected object.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -159,7 +159,7 @@ async fn reports(cluster: &Cluster, volume: &Value) -> Result<()> {
         let is_error = response.as_ref().map_or(true, |response| response.status.is_server_error());
         ensure!(is_error, "{node} responds {:?} without the bytes", response.map(|response| response.status));
     }
-    // One intact copy is enough.
+    // Flip the mirror's byte back. One intact copy is enough to repair the others.
     flip(cluster, holder(volume, "mirror")?, volume, IN_FIRST_NEEDLE)?;
     let (is_intact, listing) = verify(cluster, "dc-a-1", &id)?;
     ensure!(is_intact, "the intact mirror was not used for repair: {listing:#}");

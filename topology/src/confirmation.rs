@@ -1,10 +1,10 @@
 //! Which other disks must respond before a node that boots takes part in its datacenter's raft groups (rule
 //! `intact-disks-confirm`).
 //!
-//! A disk that was replaced has forgotten the votes and log entries that others counted on. Together with the disk of a
-//! node that was down for a while, it could form a majority that is missing acknowledged writes. So a node waits until
-//! enough other disks have reported which of its boots they remember. The caller evaluates these reports, and refuses
-//! an unused disk whose node has booted before.
+//! A node with a replaced disk has forgotten the votes and log entries that other nodes counted on. Together with a
+//! node that was down for a while, it could form a majority that is missing acknowledged writes. So a booting node
+//! waits until enough other nodes have reported which of its earlier boots they remember. The caller evaluates these
+//! reports. It refuses to start a node that has booted before but now has an unused disk.
 //!
 //! Invariants: an unused disk never counts towards a majority, the node's own included. Without an intact majority, a
 //! boot needs a response from every voter. If none of them remembers anything, the datacenter is new.
@@ -33,8 +33,8 @@ pub struct Boot<'a> {
     pub nodes: &'a BTreeSet<NodeId>,
 }
 
-/// The nodes that the boot still waits for, given the disks of those that have responded. It is confirmed when there
-/// are none.
+/// The nodes whose response the boot still waits for. `responded` has the disk state of each node that has responded.
+/// The boot is confirmed when the result is empty.
 pub fn awaited_confirmations<P: Plant>(
     plant: P,
     boot: Boot<'_>,
@@ -57,16 +57,18 @@ pub fn awaited_confirmations<P: Plant>(
 /// Which disks are lost, when other nodes remember a node whose disk is unused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LostDisks {
-    /// Another disk of the datacenter is intact. This node can't come back.
+    /// Only this node's disk is lost, because another disk of the datacenter is intact. This node can't rejoin.
     Own,
-    /// No disk of the datacenter is left: it is founded again, from the data of other datacenters.
+    /// No disk of the datacenter is left. It is founded again (bootstrapped anew), and gets its data from other
+    /// datacenters.
     All,
     /// Undecided until these nodes respond.
     Unknown(BTreeSet<NodeId>),
 }
 
-/// Evaluates the boot of a node that has an unused disk but is remembered by other nodes (`one-founding-again`). A node
-/// that takes part in the same new founding counts as unused in `responded`, although it may have voted by now.
+/// Decides which disks are lost, for a booting node that has an unused disk but is remembered by other nodes (rule
+/// `one-founding-again`). A node that is already bootstrapping the datacenter anew with this one must appear as unused
+/// in `responded`, even if it has voted since.
 pub fn judge_lost_disks<P: Plant>(plant: P, boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskState>) -> LostDisks {
     let others: BTreeSet<NodeId> = boot.nodes.union(boot.voters).copied().filter(|node| *node != boot.node).collect();
     if others.iter().any(|node| responded.get(node) == Some(&DiskState::Intact)) {
@@ -102,10 +104,10 @@ mod tests {
     fn an_intact_disk_needs_a_majority_with_itself() {
         assert_eq!(waits_for(INTACT, (3, 3), &[]), [2, 3]);
         assert_eq!(waits_for(INTACT, (3, 3), &[(3, INTACT)]), CONFIRMED);
-        assert_eq!(waits_for(INTACT, (3, 3), &[(3, UNUSED)]), [2], "an unused disk remembers nothing");
-        assert_eq!(waits_for(INTACT, (5, 7), &[(2, INTACT), (7, INTACT)]), [3, 4, 5], "node 7 has no vote");
+        assert_eq!(waits_for(INTACT, (3, 3), &[(3, UNUSED)]), [2], "an unused disk must not count");
+        assert_eq!(waits_for(INTACT, (5, 7), &[(2, INTACT), (7, INTACT)]), [3, 4, 5], "a non-voter must not count");
         assert_eq!(waits_for(INTACT, (1, 1), &[]), CONFIRMED);
-        assert_eq!(waits_for(INTACT, (1, 2), &[]), CONFIRMED, "the only voter needs no other");
+        assert_eq!(waits_for(INTACT, (1, 2), &[]), CONFIRMED, "the only voter must not wait");
     }
 
     #[test]
@@ -120,9 +122,9 @@ mod tests {
         assert_eq!(judge(&[1, 2, 3], &[(2, UNUSED)]), LostDisks::Unknown(ids(&[3])));
         assert_eq!(judge(&[1, 2, 3], &[(2, UNUSED), (3, UNUSED)]), LostDisks::All);
         assert_eq!(judge(&[1, 2, 3], &[(2, UNUSED), (3, INTACT)]), LostDisks::Own);
-        assert_eq!(judge(&[1, 2, 3], &[(3, INTACT)]), LostDisks::Own, "whatever node 2 has");
+        assert_eq!(judge(&[1, 2, 3], &[(3, INTACT)]), LostDisks::Own, "one intact disk must be enough");
         let without_vote = [(2, UNUSED), (3, UNUSED)];
-        assert_eq!(judge(&[1, 2, 3, 4], &without_vote), LostDisks::Unknown(ids(&[4])), "node 4 has volumes");
+        assert_eq!(judge(&[1, 2, 3, 4], &without_vote), LostDisks::Unknown(ids(&[4])), "must wait for node 4");
     }
 
     #[test]
@@ -130,12 +132,12 @@ mod tests {
         assert_eq!(
             waits_for(UNUSED, (3, 3), &[(3, INTACT)]),
             [2],
-            "only nodes 1 and 2 may have stored a committed entry"
+            "must wait for node 2, which may have the last copy of a committed entry"
         );
-        assert_eq!(waits_for(UNUSED, (3, 3), &[(2, UNUSED), (3, UNUSED)]), CONFIRMED, "a new datacenter");
+        assert_eq!(waits_for(UNUSED, (3, 3), &[(2, UNUSED), (3, UNUSED)]), CONFIRMED, "a new datacenter must start");
         assert_eq!(waits_for(UNUSED, (5, 5), &[(2, INTACT), (3, INTACT), (5, INTACT)]), CONFIRMED);
         assert_eq!(waits_for(UNUSED, (5, 5), &[(2, UNUSED), (3, INTACT), (5, INTACT)]), [4]);
         assert_eq!(waits_for(UNUSED, (1, 1), &[]), CONFIRMED);
-        assert_eq!(waits_for(UNUSED, (1, 2), &[]), [2], "node 2 has no vote, but may remember node 1");
+        assert_eq!(waits_for(UNUSED, (1, 2), &[]), [2], "must wait for node 2, which may remember node 1");
     }
 }

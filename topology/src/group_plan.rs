@@ -1,10 +1,10 @@
-//! How the raft groups of a datacenter change when its nodes do: a pure function from the present plan and the nodes to
-//! the next plan.
+//! Plans how the raft groups of a datacenter change when nodes join, leave or are lost. `plan_groups` is a pure
+//! function from the current plan and the nodes to the next plan.
 //!
 //! Each call changes a few groups. In each group it adds, removes or replaces one node, or changes the leader. The
-//! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, then those that
-//! leave. Then each group gets the number of replicas that the nodes allow, and the replicas and the preferred leaders
-//! are spread.
+//! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, and then leaving
+//! nodes. Next, each group is grown or shrunk to the size that the nodes allow. Finally, replicas and preferred leaders
+//! are balanced over the nodes.
 //!
 //! Invariants: a group that has lost its majority is left as it is, because raft can't change it; a step removes at
 //! most half of the replicas that hold the data; while three nodes stay, no group shrinks below three. The same plan
@@ -53,8 +53,8 @@ impl GroupPlan {
 /// What is planned for a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GroupStanding {
-    /// It is about to start, or copies the control group and the catalog. It gets no vote yet, and no group shrinks
-    /// because of its absence.
+    /// The node is about to start, or is still copying the state of the control group and the catalog. It gets no vote
+    /// yet, and no group shrinks because of its absence.
     Joining,
     /// It takes part in groups.
     Member,
@@ -115,7 +115,8 @@ impl<'n> Planner<'n> {
     fn change_control(&mut self) {
         let wanted = control_voters_count(self.members.len())..=control_voters_count(self.members_expected);
         let voters = &self.plan.control;
-        // Every node has a copy of these groups, so that only the racks matter.
+        // Every node already has a copy of the control group and the catalog. So the load is 0 for all nodes, and only
+        // the racks matter.
         let change = self.next_change(voters, &wanted, |_| 0).or_else(|| {
             let targets = self.uncovered(voters);
             let moves = targets.iter().flat_map(|to| voters.iter().rev().map(|from| (*from, *to)));
@@ -127,8 +128,8 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The members in racks where a group has no replica. Empty if its replicas are already in different racks, or if
-    /// one of them is not on a member.
+    /// The members in racks where a group has no replica. Empty if the replicas are already in different racks, or if
+    /// one replica is on a node that is not a member.
     fn uncovered(&self, replicas: &[NodeId]) -> Vec<NodeId> {
         if !self.is_whole(replicas) {
             return Vec::new();
@@ -188,8 +189,9 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The next change that moves a group's replicas to nodes that stay, or brings their number into `wanted`. That
-    /// range goes from what the current members allow to what the expected members allow.
+    /// The next change that moves a group's replicas to nodes that stay, or brings their number into `wanted`. The
+    /// lower bound of `wanted` is the group size for the current members. The upper bound also counts the joining
+    /// nodes.
     fn next_change(
         &self,
         replicas: &[NodeId],
@@ -199,9 +201,11 @@ impl<'n> Planner<'n> {
         let lost = replicas.iter().copied().find(|node| !self.running.contains_key(node));
         let remaining = replicas.iter().filter(|node| self.running.contains_key(node)).count();
         if remaining * 2 <= replicas.len() {
-            return None; // without a majority it can't change
+            // Raft can't change the members of a group that has lost its majority.
+            return None;
         }
-        // Prefers the node with the fewest replicas, and on a tie a node in another rack.
+        // `candidate` picks the node with the fewest replicas. On a tie, it prefers a rack that the group does not use
+        // yet.
         let racks_without = |left_out: Option<NodeId>| -> BTreeSet<&str> {
             let others = replicas.iter().filter(|node| Some(**node) != left_out);
             others.filter_map(|node| self.running.get(node).copied()).collect()
@@ -234,8 +238,8 @@ impl<'n> Planner<'n> {
             return candidate(None).map(|node| Change { remove: None, add: Some(node), urgency });
         }
         if is_surplus {
-            // Removes a replica that shares its rack, preferably from the node with the most replicas. On a tie it
-            // keeps the first replica, which is the leader.
+            // Remove one replica. Prefer one that shares its rack, and then the node with the most replicas. On a tie,
+            // keep the first replica, which is the leader.
             let others = replicas.iter().copied().enumerate();
             let surplus = others.max_by_key(|(place, node)| {
                 (racks_without(Some(*node)).contains(self.running[node]), load(*node), *place)
@@ -261,7 +265,7 @@ impl<'n> Planner<'n> {
                 let is_movable = replicas.contains(&from) && !replicas.contains(&to);
                 is_movable && !changed.contains(partition) && self.is_whole(replicas)
             });
-            // Prefers the partition whose rack spread improves most. A leader moves last.
+            // Prefer the partition whose rack spread improves most. On a tie, prefer one that `from` does not lead.
             let best = movable.min_by_key(|partition| {
                 let group = &self.plan.partitions[*partition];
                 (self.repeated_racks_change(&group.replicas, from, to), group.leader == from, *partition)

@@ -1,7 +1,7 @@
 //! Which nodes of a datacenter vote in its raft groups: the control group's voters and each partition's replicas. Pure.
 //!
-//! It decides how groups are bootstrapped; the same nodes give the same groups on every node and in every datacenter
-//! that knows them, so that a peer knows which node to query.
+//! This placement is used to bootstrap the groups. It is deterministic, so every node that knows the members computes
+//! the same groups. A peer in another datacenter therefore knows which node to query.
 //!
 //! Invariants: a group names no node twice; the numbers of replicas on any two nodes differ by at most one, and so do
 //! the numbers of leaders; consecutive members come from different racks as long as there are others.

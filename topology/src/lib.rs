@@ -1,11 +1,11 @@
 //! The tree of datacenters, racks and nodes, and where the copies of a replica code go. Pure.
 //!
-//! This crate contains one policy that both selects and validates placements, and the planners for repair, for moving
-//! raft groups and for verifying volumes. It does not track which nodes are alive, and it makes no decisions: only the
-//! control group does.
+//! One policy both selects and validates placements. The crate also has the planners for repair, for moving raft groups
+//! and for verifying volumes. It does not track which nodes are alive. Its results are proposals: only the control
+//! group (the raft group that stores a datacenter's topology) commits them.
 //!
-//! Invariants: the digits of a code are met exactly or the placement is refused with an error that names what is
-//! missing, and is never silently degraded; the same tree gives the same result everywhere.
+//! Invariants: a placement meets the digits of its code exactly, and is never silently degraded; a refusal names what
+//! is missing; the same tree gives the same result everywhere.
 
 mod confirmation;
 mod error;

@@ -1,8 +1,9 @@
 //! The placement policy of a replica code: it selects sets of replicas, and checks whether a given set meets the code.
 //!
-//! `x` counts mirrors in other datacenters, validated against the members. `y` counts copies in other racks, each in a
-//! rack of its own, and `z` counts copies on other nodes of the primary's rack, both validated against live nodes
-//! (code-fits-machines).
+//! A replica code `xyz` counts the copies in addition to the primary. `x` is the number of mirrors in other
+//! datacenters, which must be members of the cluster. `y` is the number of copies in other racks, one per rack. `z` is
+//! the number of copies on other nodes of the primary's rack. `y` and `z` are checked against the live nodes (rule
+//! `code-fits-machines`).
 //!
 //! Invariants: whatever `select_*` returns passes `validate_*`; a refusal means that no set exists.
 
@@ -45,7 +46,7 @@ impl Policy {
     /// given, the set is built around that node.
     ///
     /// # Errors
-    /// What is missing for the code's y and z.
+    /// The datacenter has too few usable racks or nodes for the code's y and z. The error says which.
     pub fn select_local(
         &self,
         tree: &Tree,
@@ -71,8 +72,8 @@ impl Policy {
         Ok(LocalSet { primary, secondaries })
     }
 
-    /// Whether `set` meets y and z exactly, on live nodes of `datacenter`. Space does not count: the copies exist
-    /// already.
+    /// Checks that `set` meets y and z exactly, on live nodes of `datacenter`. Free space is not checked, because the
+    /// copies exist already.
     ///
     /// # Errors
     /// The first thing that is wrong with the set.
@@ -99,8 +100,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Selects the datacenters that mirror the `counter`-th volume of `owner`, by id. Consecutive counters rotate over
-    /// the other members, so that each holds its share.
+    /// Selects the datacenters that mirror the `counter`-th volume of `owner`, sorted by id. Consecutive counters
+    /// rotate over the other members, so that each holds its share.
     ///
     /// # Errors
     /// `Datacenters` when the cluster has too few other members for x.

@@ -14,16 +14,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{NodeId, Plant, Planted, ReplicaCode, Sound, VolumeId};
 
-/// How long gossip has not heard from a node, classified by the consequences.
+/// The health of a node, by how long gossip has not heard from it. Each level triggers more repair work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Standing {
     #[default]
     Live,
-    /// The volumes whose primary it is are sealed.
+    /// The node has been unreachable briefly. The volumes for which it is the primary are sealed.
     Missed,
-    /// Other nodes take over its growing mirrors and its writes. It is expected to return with its files.
+    /// The node has been unreachable for longer, but is expected to return with its files. Other nodes take over its
+    /// writes and its growing mirrors.
     Silent,
-    /// Its files are copied to other nodes.
+    /// The node is no longer expected to return soon. Its files are recreated on other nodes.
     Gone,
 }
 
@@ -69,7 +70,7 @@ pub enum MirrorStage {
     Growing { caught_up: bool },
     /// The volume is sealed, and all of it is here.
     Whole,
-    /// A node had all of it, and another one fetches it again.
+    /// The mirror was complete on one node, and was moved to another node, which is fetching it again.
     FetchedAgain,
 }
 
@@ -162,7 +163,8 @@ pub fn plan_repair_planted(plant: impl Plant, state: &RepairState, budget: Repai
 const UNEVEN_SHARE: u64 = 10;
 /// How many of the fullest and of the emptiest nodes are considered for one move.
 const BALANCED_NODES_MAX: usize = 4;
-/// Smaller differences of free space are noise, because the nodes report at different times.
+/// Free space is compared in steps of this size. Smaller differences are noise, because the nodes report at different
+/// times.
 const FREE_BYTES_STEP: u64 = 1 << 30;
 
 struct Planner<'a> {
@@ -172,10 +174,11 @@ struct Planner<'a> {
     dropped: BTreeSet<(VolumeId, NodeId)>,
 }
 
-/// A replica that is to be replaced; the smallest is the most urgent.
+/// A volume with a replica that must be replaced. The sort order puts the most urgent first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Need {
-    /// Nothing is missing: a node is being drained, or the replicas are not in the racks that the code requires.
+    /// Whether this is only a move, with no copy missing: a node is draining, or the replicas are not in the racks that
+    /// the code requires.
     is_move: bool,
     copies_left: usize,
     volume: VolumeId,
@@ -225,10 +228,11 @@ impl<'a> Planner<'a> {
                 RepairStage::Sealed { .. } => false,
                 RepairStage::Creating | RepairStage::Open if self.is_to_be_vacated(volume) => true,
                 RepairStage::Creating => is_missed,
-                // No other node has its bytes: it waits for its node, unless that will never return
-                // (`lost-node-seals`).
+                // No other node has this volume's bytes. So wait for its node to return, and seal only if the node is
+                // lost (rule `lost-node-seals`).
                 RepairStage::Open | RepairStage::Sealing if secondaries.is_empty() => self.is_lost(*primary),
-                // Without its primary, the volume's closed timestamp stops advancing, and W_data stalls.
+                // Without its primary, the volume's closed timestamp stops advancing. That stalls the data watermark,
+                // so seal at once.
                 RepairStage::Open | RepairStage::Sealing if is_missed => true,
                 // Writes need all secondaries. Wait until one is silent, because a missed one may only be restarting.
                 RepairStage::Open => secondaries.iter().any(|node| self.standing(*node) >= Standing::Silent),
@@ -238,8 +242,8 @@ impl<'a> Planner<'a> {
         self.state.volumes.iter().filter(is_due).map(|volume| RepairStep::Seal { volume: volume.volume })
     }
 
-    /// Whether an open volume must be sealed because one of its nodes is being emptied. A drain alone must not stop the
-    /// writes.
+    /// Whether an open volume must be sealed because one of its nodes is being emptied. For a node that only drains,
+    /// this requires that other nodes can host a new volume. Otherwise the drain would stop all writes.
     fn is_to_be_vacated(&self, volume: &RepairVolume) -> bool {
         let has_other_place = || {
             let usable = self.state.nodes.iter().filter(|(id, node)| node.free_bytes > 0 && self.takes_copies(**id));
@@ -278,8 +282,8 @@ impl<'a> Planner<'a> {
                 MirrorStage::Whole | MirrorStage::FetchedAgain if self.state.awaits_node => false,
                 MirrorStage::Whole | MirrorStage::FetchedAgain => self.standing(from) == Standing::Gone || is_emptied,
             };
-            // Move the mirror back to a node that has returned, because that node still has all of it. Do not do this
-            // during balancing: then the former node gave the mirror away on purpose.
+            // If the mirror's former node has returned, move the mirror back, because that node still has all of it.
+            // Skip this during balancing, when the mirror was moved away on purpose.
             let is_fetched = stage == MirrorStage::FetchedAgain && !self.state.balances;
             let back = former.get(&volume).copied().filter(|_| is_fetched);
             let is_free = |node: &NodeId| *node != from && !self.is_to_be_dropped(volume, *node);
@@ -333,7 +337,7 @@ impl<'a> Planner<'a> {
                 break;
             }
             let volume = &self.state.volumes[need.index];
-            // Busy nodes are avoided only for a volume with one copy left. Other volumes wait for the best node, so
+            // A volume with one copy left is urgent, so it avoids busy nodes. Other volumes wait for the best node, so
             // that they need not be moved again.
             let is_busy = |node: NodeId| {
                 need.copies_left == 1 && running.get(&node).is_some_and(|count| *count >= budget.copies_per_node_max)
@@ -412,7 +416,7 @@ impl<'a> Planner<'a> {
                     let is_smaller = size_bytes > 0 && size_bytes < difference && size_bytes <= free_bytes;
                     is_free && is_smaller && self.can_move(volume, from, to)
                 };
-                // The one that leaves the smallest difference.
+                // Choose the volume whose move leaves the smallest difference between the two nodes.
                 let rest = |volume: &&RepairVolume| match volume.stage {
                     RepairStage::Sealed { size_bytes } => (difference.abs_diff(2 * size_bytes), volume.volume),
                     _ => (u64::MAX, volume.volume),
@@ -474,14 +478,15 @@ impl<'a> Planner<'a> {
         let copies_left = here + usize::from(code.other_datacenters());
         let is_lost = replicas.iter().any(|node| self.is_to_be_replaced(*node, copies_left));
         let is_move = replicas.iter().any(|node| self.is_draining(*node)) || !self.is_met(volume);
-        // Without a copy there is nothing to copy from.
+        // If no copy is left, there is no source to copy from, so nothing is planned.
         (copies_left > 0 && (is_lost || is_move)).then_some(Need { is_move: !is_lost, copies_left, volume: id, index })
     }
 
     fn is_to_be_replaced(&self, node: NodeId, copies_left: usize) -> bool {
         match self.standing(node) {
             Standing::Gone => true,
-            Standing::Silent => copies_left == 1, // one more fault would lose the volume
+            // Do not wait for a silent node if only one copy is left, because one more fault would lose the volume.
+            Standing::Silent => copies_left == 1,
             Standing::Missed | Standing::Live => false,
         }
     }
@@ -499,7 +504,8 @@ impl<'a> Planner<'a> {
         are_apart && others().count() == elsewhere && volume.replicas.len() == in_home + elsewhere
     }
 
-    /// The nodes that are to hold a volume in the end, the primary first: as many of its present ones as can stay.
+    /// The nodes that should hold a volume after repair, the primary first. It keeps as many of the current replicas as
+    /// possible.
     fn goal(
         &self,
         volume: &RepairVolume,
@@ -519,8 +525,8 @@ impl<'a> Planner<'a> {
         let usable: Vec<NodeId> = usable.into_iter().map(|(id, _)| *id).collect();
         let stays = |node: &&NodeId| !self.is_to_be_replaced(**node, copies_left) && !self.is_draining(**node);
         let staying: Vec<NodeId> = volume.replicas.iter().filter(stays).copied().collect();
-        // A code has small digits, so there are few subsets. The full set comes first, then the sets with one node
-        // less, and so on.
+        // Try the subsets of the replicas that can stay, the largest first. A volume has few replicas, so there are few
+        // subsets.
         let mut subsets: Vec<u32> = (0..1 << staying.len()).collect();
         subsets.sort_by_key(|subset| (Reverse(subset.count_ones()), *subset));
         subsets.into_iter().find_map(|subset| {
@@ -545,7 +551,8 @@ impl<'a> Planner<'a> {
             let mut racks = BTreeSet::new();
             for node in kept.iter().filter(|node| !is_home(node)) {
                 if !racks.insert(self.rack(*node)?) {
-                    return None; // two in one rack that is not the primary's
+                    // Only the primary's rack may hold more than one replica.
+                    return None;
                 }
                 set.push(*node);
             }

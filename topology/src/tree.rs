@@ -1,6 +1,7 @@
-//! The tree: datacenters, their racks, their nodes with what is known of each.
+//! The topology tree: datacenters, their racks, and their nodes, with the liveness and free space of each node.
 //!
-//! It is a value: the caller builds it from the registry and from gossip, and passes it to a policy.
+//! The tree is a snapshot. The caller builds it from the node registry and from gossip, and passes it to a placement
+//! policy.
 //!
 //! Invariants: a node id appears once in a datacenter; iteration is in the order of ids and rack names.
 
@@ -31,7 +32,7 @@ pub struct Rack {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Node {
     pub live: bool,
-    /// Free for new volumes.
+    /// The disk space that is available for new volumes.
     pub free_bytes: u64,
 }
 
@@ -77,14 +78,14 @@ impl Datacenter {
         self.racks.iter().find_map(|(name, rack)| Some((name.as_str(), *rack.nodes.get(&id)?)))
     }
 
-    /// By name.
+    /// The racks, sorted by name.
     pub fn racks(&self) -> impl Iterator<Item = (&str, &Rack)> {
         self.racks.iter().map(|(name, rack)| (name.as_str(), rack))
     }
 }
 
 impl Rack {
-    /// By id.
+    /// The nodes, sorted by id.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, Node)> {
         self.nodes.iter().map(|(id, node)| (*id, *node))
     }

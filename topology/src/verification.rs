@@ -1,10 +1,10 @@
 //! The order and the pace in which a node reads its volumes again, to find bytes that its disks have changed or lost.
 //! Pure.
 //!
-//! The files are read in the order of their volumes, in rounds that never pause: a round is spread over
-//! `ROUND_PERCENT` of the period, and the next one begins when it ends. So each byte is read again within the period.
-//! The pace is computed from the round's start and progress. So a round catches up after downtime, or when data was
-//! added.
+//! The files are read in rounds, in the order of their volume ids. A round is spread over `ROUND_PERCENT` of the
+//! verification period, and the next one begins as soon as it ends. Each byte is therefore read again within the
+//! period. The pace is computed from the round's start time and progress, so a round catches up after downtime or when
+//! data was added.
 //!
 //! Invariants: a round ends only when every file was read to its end; the same position, files and time give the same
 //! step.
@@ -13,7 +13,7 @@ use meridian_types::VolumeId;
 
 /// The share of the period in which a round is read. The rest is a margin for downtime.
 const ROUND_PERCENT: u64 = 90;
-/// The longest wait for the next step: files may have grown meanwhile.
+/// The longest wait for the next step. It is limited, because files may grow meanwhile, which changes the pace.
 const WAIT_MS_MAX: u64 = 60_000;
 
 /// The file of a volume on this node.
@@ -59,7 +59,8 @@ impl VerifyRound {
         let (done, total) = self.progress(files);
         let round_ms = period_ms / 100 * ROUND_PERCENT;
         let due_ms = u128::from(round_ms) * u128::from(done) / u128::from(total.max(1));
-        // Without any file, a round is read at once, and ends in time.
+        // Once everything is read, wait until the round's scheduled end. This also keeps a node without files from
+        // ending rounds in a busy loop.
         let due_ms = if done == total { round_ms } else { due_ms as u64 };
         let early_ms = (self.began_ms + due_ms).saturating_sub(now_ms);
         if early_ms > 0 {

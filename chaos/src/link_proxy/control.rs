@@ -25,7 +25,7 @@ impl Direction {
 pub enum Flow {
     #[default]
     Open,
-    /// Nothing is delivered; sent bytes wait, as TCP retransmits them after a short cut.
+    /// Sent bytes wait until the link is open again. This imitates a short outage, after which TCP retransmits them.
     Held,
     /// Sent bytes are lost, and so are FIN and RST. TCP can't continue after lost bytes, so the connection
     /// stays silent in that direction, even after the link is healed, until one of its ends closes it.
@@ -46,7 +46,7 @@ pub(super) struct Settings {
     pub backward: Way,
     /// New connections are accepted and never get a response.
     pub is_blackhole: bool,
-    /// Number of resets so far: a connection is reset when it increases.
+    /// Number of resets so far. Each open connection is reset when this number increases.
     pub resets: u64,
 }
 

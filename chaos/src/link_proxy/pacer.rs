@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// When the line is free again.
+/// Enforces the rate limit by tracking the time at which all reserved bytes will have been transmitted.
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
     free_at: Mutex<Option<Instant>>,
@@ -22,7 +22,7 @@ impl Pacer {
         through
     }
 
-    /// Discards all reservations: the rate has changed, and waiting pieces reserve again.
+    /// Discards all reservations after the rate has changed. Waiting senders then reserve again at the new rate.
     pub fn forget(&self) {
         *self.free_at.lock().expect("nothing panics while it holds the lock") = None;
     }

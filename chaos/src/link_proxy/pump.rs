@@ -48,7 +48,7 @@ enum Passage {
     Lost,
 }
 
-/// See the module.
+/// Carries the bytes of one direction of one connection.
 pub(super) struct Pump<'a> {
     direction: Direction,
     settings: watch::Receiver<Settings>,
@@ -90,7 +90,7 @@ impl<'a> Pump<'a> {
                 Content::Bytes(bytes) if !is_receiver_gone && to.write_all(&bytes).await.is_ok() => {
                     self.tally.delivered(size);
                 }
-                // The pump of the other direction reports this to the sender.
+                // The receiver has disconnected. The pump of the other direction reports that to the sender.
                 Content::Bytes(_) => {
                     is_receiver_gone = true;
                     self.tally.lost(size);
@@ -123,7 +123,7 @@ impl<'a> Pump<'a> {
     }
 }
 
-/// The side of the sender.
+/// The half of a pump that reads from the sender and queues the pieces for delivery.
 struct Taker<'a> {
     direction: Direction,
     settings: watch::Receiver<Settings>,
@@ -135,7 +135,9 @@ impl Taker<'_> {
     async fn take(self, early: Vec<u8>, mut from: ReadHalf<'_>) -> Result<(), Broken> {
         let room = Arc::new(Semaphore::new(BUFFER_SIZE_MAX));
         if !early.is_empty() {
-            self.send(Content::Bytes(early.into()), None).await; // counted on arrival; at most EARLY_SIZE_MAX more
+            // These bytes were counted when they arrived. They take no permit, so the buffer may exceed its limit by up
+            // to `EARLY_SIZE_MAX`.
+            self.send(Content::Bytes(early.into()), None).await;
         }
         let mut buffer = vec![0; PIECE_SIZE_MAX];
         loop {

@@ -168,7 +168,7 @@ async fn delays_are_set_per_direction() {
     control.set_delay(Direction::Backward, Duration::from_millis(20));
     let connecting = Instant::now();
     let (mut client, mut server) = line.pair().await;
-    assert!(connecting.elapsed() >= Duration::from_millis(60), "the handshake is a round trip");
+    assert!(connecting.elapsed() >= Duration::from_millis(60), "the handshake must take a round trip");
     let sent = Instant::now();
     client.write_all(b"1").await.unwrap();
     client.write_all(b"2").await.unwrap();
@@ -194,7 +194,7 @@ async fn all_connections_share_the_rate_limit_which_can_be_removed() {
     assert_eq!(read_bytes(&mut second_end, SIZE).await, noise(SIZE));
     assert!(started.elapsed() >= Duration::from_millis(500), "{:?}", started.elapsed());
 
-    line.proxy.control().set_rate(Direction::Forward, NonZeroU64::new(1)); // would take hours for these bytes
+    line.proxy.control().set_rate(Direction::Forward, NonZeroU64::new(1)); // the next write would take hours
     first.write_all(&noise(SIZE)).await.unwrap();
     line.until(|counters| counters.forward.taken_bytes == 3 * SIZE as u64).await;
     line.proxy.control().set_rate(Direction::Forward, None);
@@ -212,7 +212,7 @@ async fn a_blackhole_accepts_connections_and_never_responds() {
     client.write_all(b"x").await.unwrap();
     assert_eq!(read_bytes(&mut server, 1).await, b"x", "existing connections must keep working");
     line.proxy.control().heal();
-    let (_healthy, _its_server) = line.pair().await; // the next connection that the target sees
+    let (_healthy, _its_server) = line.pair().await; // the target never sees `swallowed`, only this one
     swallowed.write_all(b"!").await.unwrap();
     line.until(|counters| counters.forward.lost_bytes == 15).await;
     assert!(is_silent(&swallowed));
@@ -236,7 +236,7 @@ async fn a_reset_breaks_running_connections_at_both_ends() {
     assert_eq!(read_bytes(&mut server, 1).await, b"x");
     server.set_zero_linger().unwrap();
     drop(server);
-    assert_eq!(end_of(&mut client).await, Some(ErrorKind::ConnectionReset), "one end's reset reaches the other");
+    assert_eq!(end_of(&mut client).await, Some(ErrorKind::ConnectionReset), "a reset must reach the other end");
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-# One release is one Meridian cluster, or the part of it that runs in this Kubernetes cluster. Install it in a namespace
-# of its own: the StatefulSets have the names of the datacenters, and the pods those of the nodes.
+# One release is one Meridian cluster, or the part of it that runs in this Kubernetes cluster. Install it in a separate
+# namespace, because the StatefulSets are named after the datacenters and the pods after the nodes.
 image:
   repository: meridian
   # Default: the version of the chart.
@@ -12,13 +12,15 @@ datacenters:
   - name: dc-a
     nodes: 3
     storage:
-      # The storage class of the disks; "" is the default class. Local SSDs are the fastest: Meridian makes copies itself.
+      # The storage class of the disks; "" selects the default class. Local SSDs are the fastest choice. The storage
+      # need not be replicated, because Meridian replicates the data itself.
       class: ""
       size: 100Gi
     # Where the pods run, for example a zone.
     nodeSelector: {}
     tolerations: []
-    # Addresses for nodes in other Kubernetes clusters: one Service for each node. `{node}` in an annotation is its name.
+    # Creates one Service for each node, so that nodes in other Kubernetes clusters can reach it. In an annotation,
+    # `{node}` is replaced by the name of the node's pod.
     external:
       enabled: false
       type: LoadBalancer
@@ -39,7 +41,7 @@ resources:
     cpu: "1"
     memory: 2Gi
 
-# Two nodes on one machine are lost together. `false` allows it, for trying out.
+# Runs each node on a different machine, because nodes on one machine fail together. Use `false` only for evaluation.
 separateMachines: true
 
 podAnnotations: {}

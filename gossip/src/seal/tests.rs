@@ -1,4 +1,4 @@
-//! The seal as bytes: golden, flipped, truncated, replayed, out of order.
+//! Tests of sealed datagrams: their exact bytes, and how corrupted, truncated, replayed or reordered ones are handled.
 
 use proptest::collection::vec;
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
@@ -78,7 +78,7 @@ fn golden_datagram() {
 fn sealed_datagrams_do_not_contain_plaintext() {
     let datagram = seal_one(&mut sealer(9, 1), b"a secret about node nine");
     assert!(!datagram.windows(6).any(|window| window == b"secret" || window == [5; 6]));
-    assert_ne!(datagram, seal_one(&mut sealer(9, 1), b"a secret about node nine"), "each has its own nonce");
+    assert_ne!(datagram, seal_one(&mut sealer(9, 1), b"a secret about node nine"), "nonces must differ");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn another_key_cluster_or_version_is_dropped_and_counted() {
         (3, 0, DropReason::Malformed),
         (3, 255, DropReason::Malformed),
     ] {
-        // Sealed with the right key by another program.
+        // The key is right, so only the header check can reject this datagram.
         assert_eq!(open(&mut opener(), &forge(at, value)), Err(reason), "byte {at} = {value}");
     }
 }
@@ -133,7 +133,7 @@ fn a_replayed_datagram_is_dropped() {
     let (mut opener, mut sealer) = (opener(), sealer(9, 1));
     let (first, second) = (seal_one(&mut sealer, b"1"), seal_one(&mut sealer, b"2"));
     assert_eq!(open(&mut opener, &second), Ok(Some(b"2".to_vec())));
-    assert_eq!(open(&mut opener, &first), Ok(Some(b"1".to_vec())), "late, but new");
+    assert_eq!(open(&mut opener, &first), Ok(Some(b"1".to_vec())), "a late datagram must be accepted once");
     for replayed in [&first, &second] {
         assert_eq!(open(&mut opener, replayed), Err(DropReason::Replayed));
     }
@@ -217,7 +217,7 @@ fn replay_state_of_senders_is_bounded() {
     }
     assert_eq!(opener.senders.len(), SENDERS_MAX);
     let oldest = opener.senders.keys().map(|(_, node)| node.0).min();
-    assert_eq!(oldest, Some(110), "those silent longest are forgotten first");
+    assert_eq!(oldest, Some(110), "the senders that were silent longest must be evicted first");
 }
 
 proptest! {

@@ -1,4 +1,4 @@
-//! Seals and opens the blocks of one chunk.
+//! Seals (encrypts) and opens (decrypts) the blocks of one chunk.
 //!
 //! The key belongs to this chunk alone, so the block number can serve as the nonce and is never reused. The key is
 //! derived from the chunk's position and length, so no additional authenticated data (AAD) is needed.
@@ -30,7 +30,7 @@ impl fmt::Debug for ChunkCipher {
 }
 
 impl ChunkCipher {
-    /// For bytes that only this process reads back: `key` must be random and used only once.
+    /// Creates a cipher for temporary bytes that only this process reads back. `key` must be random and used only once.
     pub fn once(key: &[u8; DATA_KEY_LENGTH], plain_length: u32) -> Self {
         Self::new(key, plain_length)
     }
@@ -149,7 +149,7 @@ mod tests {
         }
         assert_eq!(open_all(&DataKey::new([2; 32]).chunk(place(1, 2, 3), 100), &stored, 100), Err(Forged));
         let shorter = key.chunk(place(1, 2, 3), 84);
-        assert_eq!(open_all(&shorter, &stored[..100], 84), Err(Forged), "a chunk's length is part of its key");
+        assert_eq!(open_all(&shorter, &stored[..100], 84), Err(Forged), "the key must depend on the length");
     }
 
     #[test]

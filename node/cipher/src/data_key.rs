@@ -1,7 +1,7 @@
 //! The data key of one object, and the keys derived from it.
 //!
-//! Invariants: two chunks have different keys unless their object, needle, position and length are all the same; the
-//! bytes are wiped on drop.
+//! Invariants: two chunks have different keys unless their object, needle, position and length are all the same. The
+//! data key is wiped from memory on drop.
 
 use std::fmt;
 
@@ -44,7 +44,7 @@ impl DataKey {
         Self(Zeroizing::new(key))
     }
 
-    /// The raw bytes, which the caller must seal.
+    /// The raw key. The caller must encrypt it before storing it.
     pub fn expose(&self) -> &[u8; DATA_KEY_LENGTH] {
         &self.0
     }

@@ -1,11 +1,11 @@
-//! The layout of a chunk's blocks: lengths and ranges, without any key.
+//! The layout of an encrypted chunk's blocks. This module only computes lengths and ranges, so it needs no key.
 //!
 //! ```text
 //! block 0: up to 65,536 bytes, tag 16 | block 1 | … | the last block: the rest, tag 16
 //! ```
 //!
-//! Blocks are small enough that reading a small range is cheap, and large enough that the tags take little space (0.02
-//! %).
+//! Blocks are small enough that reading a small range is cheap, and large enough that the tags take only 0.02% of the
+//! space.
 //!
 //! Invariants: every block except the last is full; no block is empty; the plain length determines the stored length
 //! and vice versa.

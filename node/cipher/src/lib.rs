@@ -1,5 +1,5 @@
-//! The encryption of an object's bytes: they are divided into blocks, which are sealed individually, so that a range
-//! can be opened without the rest of its chunk. An object has one random data key; each of its chunks has its own key,
+//! Encrypts the bytes of objects. Each chunk is divided into blocks that are encrypted separately, so that a range can
+//! be decrypted without the rest of its chunk. An object has one random data key; each of its chunks has its own key,
 //! derived from the data key and the chunk's position.
 //!
 //! ```text
@@ -9,9 +9,9 @@
 //! This crate generates no random bytes, stores nothing and has no master key: `meridian-object` seals data keys.
 //! docs/formats/encrypted-chunks.md describes the layout.
 //!
-//! Invariants: a nonce is used once under one key, because a chunk's key depends on its fid, and fids are never reused;
-//! decryption fails for bytes of another object, chunk, block or length; nothing is returned unless all of it is
-//! authentic; keys are wiped when they are dropped and never shown by `Debug`.
+//! Invariants: a nonce is used once under one key, because a chunk's key depends on its fid (its storage address), and
+//! fids are never reused. Decryption fails for bytes of another object, chunk, block or length. Nothing is returned
+//! unless all of it is authentic. Keys are wiped when they are dropped and never shown by `Debug`.
 
 mod chunk;
 mod data_key;

@@ -20,7 +20,7 @@ use crate::records::{MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
 
 /// The prefixes of the rows that are tracked.
 pub(crate) const NOTED: [u8; 2] = [VOLUMES, MIRRORS];
-/// More changes than this since the last read cost as much as reading all rows.
+/// Maximum number of tracked changes. Beyond it, tracking is reset, because rereading all rows costs no more.
 const CHANGES_MAX: usize = 10_000;
 
 /// The version of the volumes and mirrors in a view.

@@ -1,5 +1,5 @@
-//! The cluster map: the nodes of a datacenter and the members of its raft groups, as one value with a version. Pure:
-//! part of the state machine.
+//! The cluster map: the nodes of a datacenter and the members of its raft groups, as one value with a version. This
+//! module is part of the control group's state machine, so it performs no I/O.
 //!
 //! Each datacenter changes only its own map. For each other datacenter it keeps the newest version that it has
 //! received. Every node can therefore find the other datacenters after a restart, even if the nodes in its
@@ -52,7 +52,7 @@ impl NodeState {
 /// Where a node is reached. Addresses are `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAddresses {
-    /// The node's certificate carries the name in this field.
+    /// The node's name, rack and addresses inside its datacenter. Its certificate contains the same name.
     pub info: NodeInfo,
     pub gossip: String,
     /// The gRPC and the bulk port as nodes of other datacenters reach them.
@@ -325,8 +325,8 @@ pub(crate) fn lose(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId) -> R
     Ok(())
 }
 
-/// Sets the voters of the raft groups. Each node then carries out the change. Refused when the map has changed since
-/// they were planned (`steps-name-their-plan`).
+/// Sets the voters of the raft groups. Each node then carries out the change. The command is refused if the map has
+/// changed since this change was planned (`steps-name-their-plan`).
 pub(crate) fn set_groups(
     view: &mut Overlay<'_>,
     state: ControlState,

@@ -26,9 +26,10 @@ pub enum Command {
     /// Accepted if the boot counter is above the registered one, or as a retry with the same session and counter
     /// (rollback-detected).
     RegisterNode { node: NodeId, info: NodeInfo, boot_counter: u64, session: RequestId },
-    /// Refused when the counter went back within one incarnation (rollback-detected).
+    /// Records the boot counter of a node of another datacenter. Refused if the counter has decreased within one
+    /// incarnation (rollback-detected).
     RegisterPeer(PeerRecord),
-    /// Leases the next `count` needle keys to `node`, permanently (ids-issued-once).
+    /// Reserves the next `count` needle keys for `node`. They are never issued again (ids-issued-once).
     LeaseKeys { node: NodeId, count: u64 },
     /// Registers a volume under the next id (ids-issued-once). `created` is the proposer's stamp; refused unless it is
     /// above the registry's closed timestamp (closed-before-watermark).
@@ -46,7 +47,7 @@ pub enum Command {
     BeginSeal { volume: VolumeId, epoch: Epoch },
     /// Sets the final length of the volume. Every complete replica of `epoch` that replied has at least `length` bytes.
     FinishSeal { volume: VolumeId, epoch: Epoch, length: u64 },
-    /// No volume is created at or below `at` any more (closed-before-watermark).
+    /// Promises that no further volume is created with a stamp at or below `at` (closed-before-watermark).
     CloseRegistry { at: Timestamp },
     /// One node's replication progress for all sources; `partitions` is the cluster's number of partitions. `close`
     /// closes the registry like `CloseRegistry`. A datacenter's watermark is the minimum over its nodes and partitions
@@ -61,13 +62,13 @@ pub enum Command {
     /// in the lost period. Takes effect once per incarnation.
     Renew { node: NodeId, incarnation: Incarnation },
     /// Moves the listed mirrors from the node `from`, which is gone, to `to`. Mirrors on other nodes are skipped. The
-    /// progress of `to` then counts from zero.
+    /// replication progress of `to` is reset to zero, because it does not have these mirrors yet.
     MoveMirrors { volumes: Vec<VolumeId>, from: NodeId, to: NodeId },
     /// Seals a volume that is still `Creating` at the end of its header. Such a volume never accepted an append. Either
     /// not all of its nodes created their files, or the node that was to create them is gone.
     AbandonVolume { volume: VolumeId },
-    /// Every node understands the versions of commands and rows up to `to`: from now on they may be used, and no older
-    /// node starts.
+    /// Every node understands the versions of commands and rows up to `to`: from now on these versions may be used, and
+    /// a node with an older release refuses to start.
     RaiseFeatureLevel { to: FeatureLevel },
     /// Begins a copy of a sealed volume; refused when it was planned on replicas that differ from the current ones.
     BeginCopy(CopyRecord),
@@ -181,7 +182,8 @@ pub enum Refusal {
     OwnWatermark,
     /// More volumes in one command than `MIRRORS_IN_COMMAND_MAX`.
     TooManyMirrors,
-    /// A copy was planned on replicas that have changed, or to a node that accepts no copies.
+    /// The command was planned on replicas or a cluster map that have since changed, or it copies to a node that
+    /// accepts no copies.
     StalePlan,
     /// The node was given up permanently.
     NodeRemoved,

@@ -1,18 +1,18 @@
 //! A volume's committed length as known outside its replicas (seal-keeps-acknowledged).
 //!
 //! The replication driver provides this length, because it knows the primaries in this datacenter and the mirrors in
-//! others. The driver starts after control, so it is attached later.
+//! other datacenters. The driver starts after `Control`, so it is attached later (`Control::attach_known_lengths`).
 //!
 //! Invariant: the length was committed at some time, so a shorter replica has lost bytes that were acknowledged.
 
 use async_trait::async_trait;
 use meridian_types::VolumeId;
 
-/// See the module.
+/// Reports how many bytes of a volume are known to be committed. A seal uses this to avoid losing acknowledged bytes.
 #[async_trait]
 pub trait CommittedLengths: Send + Sync {
-    /// The greatest committed length of a volume that is known outside of this node's replica, in bytes; 0 when no node
-    /// knows of any. It waits a second at most: a mirror that can't be reached does not delay a seal.
+    /// The greatest committed length of a volume that is known outside this node's replica, in bytes; 0 if no node
+    /// knows one. The call waits at most one second, so that an unreachable mirror does not delay a seal.
     async fn committed(&self, volume: VolumeId) -> u64;
 
     /// The length of a volume's longest mirror, in bytes; 0 for a volume without mirrors. Fails with the reason unless

@@ -16,8 +16,8 @@ pub struct KnownDatacenters {
     pub all: BTreeSet<DatacenterId>,
     /// The datacenters that mirrors are placed in.
     pub members: BTreeSet<DatacenterId>,
-    /// The number of datacenters that have left, are leaving or were lost. Codes that relied on them are met as far as
-    /// possible.
+    /// The number of datacenters that have left, are leaving or were lost. A replica code that needs these datacenters
+    /// is met with fewer mirrors.
     pub departed: u8,
     /// This datacenter is leaving.
     pub is_leaving: bool,

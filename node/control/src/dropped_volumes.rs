@@ -24,11 +24,11 @@ use crate::{VolumeRecord, VolumeState};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EmptyVolume {
     pub volume: VolumeId,
-    /// The nodes that have reported it, in this order.
+    /// The nodes that have reported the volume as empty, in the order of their reports.
     pub nodes: Vec<NodeId>,
 }
 
-/// `node` has no live needle in these volumes.
+/// Records that `node` has no live needle in these volumes. Drops each volume that is now empty on all replicas.
 pub(crate) fn report_empty(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -62,7 +62,7 @@ pub(crate) fn drop_volume(view: &mut Overlay<'_>, mut volume: VolumeRecord) -> R
     let id = volume.id;
     view.delete(empty_volume_key(id));
     view.delete(expiry_key(id));
-    // Nodes that held it before may still have a file.
+    // Former replicas may still have a file of the volume, so they must delete it too.
     let former = Row::read_all(view, REPLACED_FILES)?.into_iter().filter_map(|row| match row {
         Row::ReplacedFile(file) if file.volume == id => Some(file.node),
         _ => None,

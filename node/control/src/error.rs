@@ -46,7 +46,7 @@ pub enum ControlError {
     NoSuchVolume { volume: VolumeId },
     #[error("no more ids are left in this datacenter")]
     IdsExhausted,
-    /// The group refused a command that should not have been sent: a bug, or a race that the next attempt settles.
+    /// The group refused a command that should not have been sent. The cause is a bug, or a race that a retry resolves.
     #[error("the control group refused: {0:?}")]
     Refused(crate::Refusal),
     #[error("the clock gives no stamp: {reason}")]

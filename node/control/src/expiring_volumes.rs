@@ -5,8 +5,8 @@
 //! of the control group drops it. Other datacenters then drop their mirrors (`dropped_volumes`).
 //!
 //! Invariants:
-//! - No blob expires after its volume: a write that would violate this is refused (`node/object`). So this guarantee
-//!   needs no comparison of clocks.
+//! - No blob expires after its volume. `node/object` refuses a write that would violate this, so the guarantee does not
+//!   depend on synchronized clocks.
 //! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The time comes from a
 //!   clock that is allowed to issue stamps.
 //! - Files are deleted by committed rows (`rows-delete-files`).
@@ -33,8 +33,8 @@ use crate::{Control, ControlError, VolumeRecord, VolumeState};
 pub const TTLS_MAX: usize = 100;
 /// The longest time to live: timestamps end in 2163.
 pub const TTL_MS_MAX: u64 = 50 * 365 * 24 * 3600 * 1000;
-/// A volume assigns fids for its TTL divided by `ASSIGNED_SHARE`, but for at least `ASSIGNED_MS_MIN`. The space
-/// of a blob is therefore freed soon after the blob expires.
+/// New blobs are assigned to a volume for its TTL divided by `ASSIGNED_SHARE`, but for at least `ASSIGNED_MS_MIN`. The
+/// period is short so that the space of a blob is freed soon after the blob expires.
 const ASSIGNED_SHARE: u64 = 4;
 const ASSIGNED_MS_MIN: u64 = 10_000;
 /// How long an assigned fid can be written: while its token is valid, but no longer than the blob's TTL.
@@ -42,7 +42,7 @@ const WRITTEN_MS_MAX: u64 = 10 * 60 * 1000;
 /// A volume is dropped this long after its expiry: twenty times the difference of clocks that is tolerated by default.
 const DROPPED_AFTER_MS: u64 = 10_000;
 
-/// What a volume is for.
+/// The kind of data that a volume accepts: a replica code and an optional time to live.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct VolumeClass {
     pub(crate) code: ReplicaCode,
@@ -90,7 +90,7 @@ impl Registry {
         VolumeClass { code: record.code, ttl_ms: self.expiries.get(&record.id).map(|expiry| expiry.ttl_ms) }
     }
 
-    /// Whether fids of a volume may be assigned, as far as its expiry goes.
+    /// Whether a volume may still be assigned new fids. Only its expiry is checked.
     pub(crate) fn is_assigned(&self, volume: VolumeId, now: Timestamp) -> bool {
         self.expiries.get(&volume).is_none_or(|expiry| now < expiry.assigned_until)
     }
@@ -229,7 +229,7 @@ mod tests {
             let expiry = VolumeExpiry::new(volume, ttl_ms, at(0));
             let last_write = expiry.assigned_until.plus_ms(ttl_ms.min(WRITTEN_MS_MAX));
             assert!(expiry.takes(ttl_ms, last_write) && !expiry.takes(ttl_ms, last_write.plus_ms(1)), "{ttl_ms}");
-            assert!(!expiry.takes(ttl_ms + 1, at(0)), "the blob's time to live exceeds the volume's");
+            assert!(!expiry.takes(ttl_ms + 1, at(0)), "a blob with a longer TTL than the volume's must be refused");
         }
     }
 
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(registry.volume(record.id).unwrap().state, VolumeState::Dropped);
         assert!(registry.expiries.is_empty());
         assert!(registry.replaced_files.iter().any(|file| file.volume == record.id && file.dropped));
-        assert_eq!(group.apply(drop(over)), Response::RepairCommitted, "it may be repeated");
+        assert_eq!(group.apply(drop(over)), Response::RepairCommitted, "the command must be idempotent");
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Rewrites the control group's state when a datacenter restarts from its only surviving node (`explicit-restart`).
 //! Pure: it changes the rows of a group that is not running.
 //!
-//! The lost nodes are given up, and the surviving node gets every raft group. The group's last commands may have been
-//! lost with those nodes. So the ids and the version of the cluster map jump above any value that the lost commands can
-//! have used.
+//! The other nodes are declared lost, and the surviving node becomes the only member of every raft group. The control
+//! group's last commands may have been lost with those nodes. So the id counters and the version of the cluster map
+//! jump above any value that the lost commands can have used.
 //!
-//! Invariants: nothing is issued twice (ids-issued-once); every file on the node that belongs to a volume of this
-//! datacenter has a record; every volume that another datacenter mirrors has a record, because that datacenter would
-//! otherwise wait for it for ever.
+//! Invariants:
+//! - No id is issued twice (ids-issued-once).
+//! - Every local file of a volume of this datacenter has a record.
+//! - Every volume that another datacenter mirrors has a record. That datacenter would otherwise wait for it for ever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -267,8 +268,8 @@ mod tests {
         assert!(after.state.next_volume > before.state.next_volume + 1000);
         assert!(after.state.next_key > before.state.next_key + KEYS_IN_LEASE_MAX);
         let first = after.primaries_of(NodeId(1)).next().unwrap();
-        assert_eq!(first.state, VolumeState::Sealing, "others may have given it up");
-        assert_eq!(restart(&mut kv).incarnation, Incarnation(6), "it may be repeated");
+        assert_eq!(first.state, VolumeState::Sealing, "the lost nodes may have sealed the volume");
+        assert_eq!(restart(&mut kv).incarnation, Incarnation(6), "a restart must be repeatable");
     }
 
     /// Without a record, other datacenters would wait for the volume for ever.

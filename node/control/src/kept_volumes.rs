@@ -1,5 +1,5 @@
-//! The mirrors that other datacenters hold of this one's volumes. When the record of such a volume is lost, the volume
-//! is registered again, sealed at the end of its longest mirror (`one-adopter`). Pure.
+//! Describes the mirrors that other datacenters hold of this datacenter's volumes. If the record of such a volume is
+//! lost, the volume is registered again, sealed at the length of its longest mirror (`one-adopter`). Pure.
 //!
 //! Invariants: no byte that a mirror has is left out; the new epoch is above the epoch of every mirror, so that a lost
 //! primary can't append (seal-keeps-acknowledged).

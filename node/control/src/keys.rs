@@ -64,7 +64,8 @@ mod tests {
         assert!(keys.wants_more());
         keys.add(NeedleKey(50), 1);
         assert!(!keys.wants_more());
-        keys.add(NeedleKey(90), 1); // one too many
+        // Both ranges are present, so this surplus lease is dropped.
+        keys.add(NeedleKey(90), 1);
         let issued: Vec<_> = std::iter::from_fn(|| keys.next()).map(|key| key.0).collect();
         assert_eq!(issued, [10, 11, 50]);
         assert!(keys.wants_more());

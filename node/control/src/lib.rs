@@ -1,7 +1,8 @@
 //! The control group of a datacenter: node and volume registries, leases, watermark reports.
 //!
-//! What it is for: the few facts of a datacenter that need consensus before any node acts on them. What it does not do:
-//! carry object metadata (`meta`), bytes (`volume`), or liveness (gossip advises; only this group decides).
+//! The group stores the few facts of a datacenter that need consensus before any node acts on them. It does not store
+//! object metadata (see `meta`) or object bytes (see `volume`). Gossip tracks which nodes are live, but only this group
+//! makes decisions.
 //!
 //! Invariants: a volume accepts no append before its registration is committed (closed-before-watermark); volume ids
 //! and needle keys are never issued twice (ids-issued-once); watermarks only move forward; a boot counter that went

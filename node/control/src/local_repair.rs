@@ -72,7 +72,7 @@ impl LocalRepair {
             .volumes
             .iter()
             .filter(|record| record.state == VolumeState::Sealed && record.replicas().any(|holder| holder == node));
-        // Another node is about to take the place of this one.
+        // A replica here is not completed if a copy on another node is about to replace it.
         let is_replaced = |volume| registry.copies.get(&volume).is_some_and(|copy| copy.replaces == node);
         let missing: Vec<VolumeId> =
             mine.map(|record| record.id).filter(|volume| is_short(*volume) && !is_replaced(*volume)).collect();
@@ -94,7 +94,8 @@ impl LocalRepair {
 
     fn end(&mut self, ended: Result<Ended, tokio::task::JoinError>) {
         let Ok((volume, outcome)) = ended else {
-            self.running.retain(|_, copy| !copy.is_finished()); // it was cancelled, or has panicked
+            // The task was cancelled or has panicked, so its volume is unknown. Remove all finished tasks.
+            self.running.retain(|_, copy| !copy.is_finished());
             return;
         };
         self.running.remove(&volume);
@@ -136,15 +137,15 @@ impl LocalRepair {
     }
 }
 
-/// Brings the local replica to the state in the registry. With `holders`, the replica is a committed copy from those
-/// nodes, and joins the volume's replicas once it is complete.
+/// Brings the local replica to the state in the registry. `holders` is set for a committed copy from those nodes. Such
+/// a copy joins the volume's replicas once it is complete.
 async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, holders: Option<Vec<NodeId>>) -> Ended {
     let copied = async {
         replicas.copy_here(volume).await.map_err(replica_error)?;
         if let Some(holders) = holders {
             proposing.propose(Command::FinishCopy { volume, to: proposing.node }).await?;
-            // Fetch the deletes that were missed. Nodes that did not know this replica yet sent them only to the
-            // others.
+            // Fetch the deletes that this copy missed. Nodes that did not know the new replica yet sent their deletes
+            // only to the old replicas.
             replicas.take_deletes(volume, &holders).await;
         }
         Ok(())

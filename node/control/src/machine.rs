@@ -1,9 +1,12 @@
-//! The state machine of the control group: what each command changes, over the view that raft commits.
+//! The state machine of the control group: how each committed command changes the rows.
 //!
-//! What it does not do: choose placements (the proposer chooses, and this module checks), stamp, or touch files.
-//! Invariants: deterministic; a refused command writes nothing; counters, epochs and watermarks only move forward; a
-//! volume goes `Creating → Open → Sealing → Sealed → Dropped`, or from `Creating` to `Sealing` or `Sealed`, and never
-//! back.
+//! It does not issue timestamps or touch files. It only checks placements, which the proposer chooses.
+//!
+//! Invariants:
+//! - The machine is deterministic, and a refused command writes nothing.
+//! - Counters, epochs and watermarks only move forward.
+//! - A volume goes `Creating → Open → Sealing → Sealed → Dropped`, or from `Creating` to `Sealing` or `Sealed`, and
+//!   never back.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +93,7 @@ impl<P: Plant> Machine for PlantedControl<P> {
 }
 
 impl ControlMachine {
-    /// Every refusal comes before the first write.
+    /// Applies one command. All checks come before the first write, so a refused command changes nothing.
     fn change(&self, plant: impl Plant, view: &mut Overlay<'_>, command: Command) -> Result<Response, Failure> {
         let mut state = read_state(view)?;
         match command {
@@ -186,7 +189,8 @@ impl ControlMachine {
                     }
                     other => return Err(Refusal::WrongState(other).into()),
                 }
-                record.epoch = Epoch(record.epoch.0 + 1); // seal-keeps-acknowledged: also for a new file
+                // seal-keeps-acknowledged: raise the epoch even though the volume never accepted an append.
+                record.epoch = Epoch(record.epoch.0 + 1);
                 record.state = VolumeState::Sealed;
                 record.sealed_length = Some(VOLUME_HEADER_SIZE);
                 Ok(put_volume(view, state, record))
@@ -282,10 +286,11 @@ impl ControlMachine {
         }
         for volume in volumes {
             if Row::read(view, &mirror_key(volume))?.is_some() {
-                continue; // the first assignment stays
+                continue;
             }
             put(view, Row::Mirror(MirrorRecord { volume, node }));
-            // closed-before-watermark: from now on this node's progress bounds W_data of the source. It starts at zero.
+            // closed-before-watermark: from now on this node's progress limits the source's data watermark (W_data).
+            // The progress starts at zero.
             let source = volume.datacenter();
             if Row::read(view, &progress_key(source, node))?.is_none() {
                 put(

@@ -1,7 +1,8 @@
 //! Changes of the cluster map: those that an operator requests, and those that the leader of the control group makes.
 //!
-//! The leader commits the first map from the configuration, the members of the raft groups as they are planned, and the
-//! removal of nodes that are no longer needed. `cluster_map` defines the effect of each change on the map.
+//! The leader commits three kinds of change: the first map, which comes from the configuration; the planned members of
+//! the raft groups; and the removal of nodes that are no longer needed. `cluster_map` defines the effect of each change
+//! on the map.
 //!
 //! Invariants: no map is written before all nodes support `MAP_LEVEL`; voters are planned only from nodes that
 //! have joined and are not leaving.
@@ -32,7 +33,7 @@ impl Control {
         registry.maps.values().filter(|map| map.version > known(map.datacenter)).cloned().collect()
     }
 
-    /// The state in the map of a node of this datacenter; `None` without a map.
+    /// The state of a node in this datacenter's cluster map; `None` without a map.
     pub fn node_state(&self, node: NodeId) -> Option<NodeState> {
         self.inner.registry().state_of(self.inner.config.datacenter, node)
     }
@@ -55,7 +56,8 @@ impl Control {
         let registry = self.inner.registry();
         let known = registry.maps.get(&map.datacenter).map_or(0, |known| known.version);
         if registry.feature_level < MAP_LEVEL || known >= map.version || !self.is_member(map.datacenter) {
-            return Ok(()); // the map will be sent again
+            // Ignoring the map is safe, because its datacenter sends it again.
+            return Ok(());
         }
         self.inner.commit_repair(Command::LearnMap(map)).await
     }
@@ -152,7 +154,7 @@ pub struct GroupWork {
     /// The version of the cluster map that `next` was planned on.
     pub version: u64,
     pub current: GroupPlan,
-    /// `None`: nothing is to change.
+    /// The next plan to commit; `None` if no change is needed.
     pub next: Option<GroupPlan>,
     /// The current plan has a lost node as a voter, so the groups may never complete that plan.
     pub names_lost: bool,

@@ -1,12 +1,14 @@
-//! Updates which datacenters mirror each volume of this one after the cluster has changed. A datacenter that leaves or
-//! is lost is replaced by others. A volume whose code could not be met gets the missing mirrors when there are enough
-//! datacenters again.
+//! Updates which datacenters mirror each local volume after the cluster has changed. A datacenter that leaves or is
+//! lost is replaced by other datacenters. A volume whose replica code could not be met gets the missing mirrors when
+//! there are enough datacenters again.
 //!
 //! This module fetches nothing. The datacenters see in the list of volumes what they have to mirror.
 //!
-//! Invariants: a mirror in a present member is never taken away; when this datacenter leaves, each of its volumes gets
-//! one more mirror than its code requires, and at least two, if there are enough datacenters; a new mirror counts from
-//! zero for W_data (closed-before-watermark).
+//! Invariants:
+//! - A mirror in a current member is never taken away.
+//! - When this datacenter leaves, each of its volumes gets one more mirror than its code requires. It gets at least
+//!   two, if there are enough datacenters.
+//! - For the data watermark (W_data), a new mirror starts with zero progress (closed-before-watermark).
 
 use std::collections::BTreeSet;
 
@@ -21,7 +23,7 @@ use crate::repair::REPAIR_LEVEL;
 use crate::shell::Control;
 use crate::{ControlError, VolumeRecord, VolumeState};
 
-/// Fewest mirrors of the volumes that a datacenter leaves behind, if there are as many other datacenters.
+/// The minimum number of mirrors of each volume of a leaving datacenter, provided that enough datacenters remain.
 const MIRRORS_LEFT_MIN: usize = 2;
 
 impl KnownDatacenters {

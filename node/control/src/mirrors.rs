@@ -3,11 +3,11 @@
 //! Which mirrors move is the repair planner's decision (`meridian_topology::plan_repair`). The new holder fetches the
 //! bytes from their source.
 //!
-//! Invariants (closed-before-watermark):
-//! - A mirror of a volume that still grows counts from zero on its new node. That node's reports on the source count
+//! Invariants (closed-before-watermark), where W_data is the data watermark of the volume's datacenter, the source:
+//! - When the mirror of a growing volume moves, the new node's progress is reset to zero. That node's reports count
 //!   only once they reflect the move. Until then W_data is stalled.
-//! - A sealed volume that some node here has mirrored completely no longer bounds W_data, even while another node
-//!   fetches it again (`old-mirror-counts`).
+//! - Once some node here has mirrored a sealed volume completely, that volume no longer limits W_data. This holds even
+//!   while another node fetches the volume again (`old-mirror-counts`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,8 @@ pub(crate) fn move_mirrors(
     let mut growing = BTreeSet::new();
     for volume in volumes {
         if read_replaced(view, to, volume)?.is_some_and(|file| file.dropped) {
-            continue; // its old file is being deleted there
+            // Skip the move: the target node is still deleting its old file of this volume.
+            continue;
         }
         let whole = match Row::read(view, &mirror_key(volume))? {
             Some(Row::Mirror(mirror)) if mirror.node == from => {

@@ -12,12 +12,12 @@ use tokio::time::Instant;
 
 use crate::Liveness;
 
-/// A node that gossip has not found since this one started counts as missing after this time.
+/// A node that gossip has never found counts as missing after this time.
 const UNSEEN_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct MissingNodes {
-    /// Nodes that gossip has found since this one started.
+    /// Nodes that gossip has found since the local node started.
     found: BTreeSet<NodeId>,
     since: BTreeMap<NodeId, Instant>,
     /// Since when no node has been missing.

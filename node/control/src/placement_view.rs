@@ -1,7 +1,7 @@
 //! Where this node would put a volume: the datacenter as placement sees it at this moment.
 //!
-//! What it is for: the tree that `topology` selects from, and whether all nodes of a volume can be written to. What it
-//! does not do: decide by itself which nodes are lost; it only keeps new bytes away from nodes that do not respond.
+//! This module builds the tree that `topology` selects nodes from, and checks whether all nodes of a volume are
+//! writable. It does not decide which nodes are lost. It only keeps new writes away from nodes that do not respond.
 //!
 //! Invariants: a node gets no new volume if it is missing from gossip, is draining, recently failed an append, or has a
 //! nearly full disk; this node always counts as live.
@@ -27,7 +27,8 @@ use crate::{Liveness, VolumeRecord, VolumeState};
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
 /// The free space that a node needs to get a replica, in bytes. No space is reserved for the growth of a volume.
 pub const PLACEMENT_FREE_BYTES_MIN: u64 = DISK_RESERVE_BYTES + (64 << 20);
-/// Differences of free space below this are noise: nodes on one disk, reports of different moments.
+/// Free space is compared in steps of this size. Smaller differences are noise, because nodes may share a disk and
+/// report at different times.
 const FREE_BYTES_STEP: u64 = 256 << 20;
 /// The placement score of a node without replicas. Each replica subtracts one. The score weighs less than one step of
 /// free space.
@@ -88,8 +89,8 @@ impl PlacementView {
     }
 
     /// Whether a node has room for a replica, by the free space that it reports. A node that has not reported is
-    /// assumed to have room. For this node the current state of the disk is checked too, because volumes that fail at
-    /// once would otherwise be created here.
+    /// assumed to have room. The local disk is also checked directly. Otherwise a stale report could place a volume
+    /// here that fails at once.
     pub(crate) fn has_room(&self, node: NodeId) -> bool {
         if node == self.node && self.is_full_here() {
             return false;
@@ -120,7 +121,7 @@ impl PlacementView {
     /// What is missing for the code.
     pub(crate) fn select(&self, registry: &Registry, code: ReplicaCode) -> Result<LocalSet, PlacementError> {
         let is_usable = |node| self.has_room(node) && self.is_usable(node);
-        // A slow node is better than none.
+        // Try without slow nodes first, but use a slow node if the code can't be met otherwise.
         let with_quick = self.select_of(registry, code, |node| is_usable(node) && !self.replicas.is_slow(node));
         with_quick.or_else(|_| self.select_of(registry, code, is_usable))
     }

@@ -1,9 +1,12 @@
 //! Proposes commands to the control group from this node.
 //!
-//! What it is for: finding the leader, converting errors to `ControlError`, and issuing the stamps that some commands
-//! carry. Invariants: every call ends within the configured wait; a command of unknown outcome is repeated only because
-//! each is safe to repeat (see `command`); after the reply the command is visible in this node's own view; a refused
-//! stamp is replaced by one above the closed timestamp that caused the refusal (closed-before-watermark).
+//! This module finds the leader, converts errors to `ControlError`, and issues the stamps that some commands carry.
+//!
+//! Invariants:
+//! - Every call ends within the configured wait.
+//! - A command with an unknown outcome is retried. This is safe for every command (see `command`).
+//! - After the reply, the command is visible in this node's own view.
+//! - A refused stamp is replaced by one above the closed timestamp that caused the refusal (closed-before-watermark).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +80,8 @@ impl Proposing {
         } else {
             self.forward(command, until).await?
         };
-        self.cache.invalidate(); // also when the outcome is unknown: it may have been applied
+        // Invalidate even if the outcome is unknown, because the command may have been applied.
+        self.cache.invalidate();
         reply.map_err(|error| match error {
             ProposeError::NotLeader { leader } => ControlError::NotLeader { leader },
             ProposeError::Busy => ControlError::Unavailable { reason: "too many commands are in flight".to_owned() },
@@ -171,8 +175,8 @@ pub(crate) fn unexpected_response(response: Response) -> ControlError {
     }
 }
 
-/// Accepts commands from nodes that do not lead the group. The reply is the same as for a command of this node; a node
-/// that no longer leads reports that, and never forwards the command.
+/// Handles commands that other nodes forward to the leader. The reply is the same as for a local command. If this node
+/// no longer leads, it reports that and does not forward the command again.
 pub(crate) struct CommandsOfOthers {
     pub(crate) group: Group,
     pub(crate) wait: Duration,

@@ -64,8 +64,8 @@ impl Renewal {
     }
 }
 
-/// Takes effect once per incarnation. Every node of the datacenter sends the command. If the nodes name different
-/// incarnations, the greatest counts.
+/// Records that the datacenter was founded again, and skips the ids of earlier incarnations. Every node sends this
+/// command, but it takes effect once per incarnation. If the nodes name different incarnations, the greatest counts.
 pub(crate) fn found_again(
     view: &mut Overlay<'_>,
     mut state: ControlState,
@@ -74,7 +74,8 @@ pub(crate) fn found_again(
     if incarnation <= state.renewed {
         return Ok(Response::Renewed);
     }
-    // Each earlier incarnation skipped one range of ids and issued less than one more. Start above all of them.
+    // Each earlier incarnation skipped one range of ids, and then issued fewer ids than a range holds. Start above all
+    // of these ids.
     let skipped = incarnation.0.checked_add(1).ok_or(Refusal::IdsExhausted)?;
     let volume = VOLUMES_SKIPPED.checked_mul(skipped).filter(|next| *next <= VolumeId::COUNTER_MAX);
     let key = KEYS_SKIPPED.checked_mul(u64::from(skipped));

@@ -82,8 +82,8 @@ pub struct PeerRecord {
 }
 
 impl PeerRecord {
-    /// Whether the later report `said` shows that the peer's disk went back in time (rollback-detected). A higher
-    /// incarnation is accepted, because it means that the peer has handled the rollback.
+    /// Whether the later report `said` shows that the peer's disk went back in time (rollback-detected). A report with
+    /// a higher incarnation never does, because the peer has then handled the rollback.
     pub fn went_back(&self, said: &PeerRecord) -> bool {
         let is_twin = said.boot_counter == self.boot_counter && said.session != self.session;
         let is_earlier = said.boot_counter < self.boot_counter;
@@ -119,8 +119,8 @@ pub struct VolumeRecord {
     pub mirrors: Vec<DatacenterId>,
     /// Set once sealed.
     pub sealed_length: Option<u64>,
-    /// Every needle in the volume is stamped above this timestamp, which is above every earlier registry close
-    /// (closed-before-watermark).
+    /// Every needle in the volume is stamped above this timestamp. It is itself above the registry's closed timestamp
+    /// at the time of creation (closed-before-watermark).
     pub created: Timestamp,
 }
 
@@ -145,7 +145,7 @@ pub struct WatermarkReport {
     pub meta: Timestamp,
     /// In addition to `meta`, every byte whose code gives this datacenter a copy is durable here.
     pub data: Timestamp,
-    /// By this datacenter's clock.
+    /// When the report was made, by this datacenter's clock.
     pub reported_at: Timestamp,
     /// Parked ranges of this source's mirrors.
     pub parked: u64,
@@ -159,9 +159,10 @@ pub struct NodeReport {
     pub source: DatacenterId,
     /// How far each partition that this node leads has applied the source's log.
     pub applied: Vec<(PartitionId, Timestamp)>,
-    /// How far the mirrors assigned to this node are complete; bounded by the list of volumes that it knows.
+    /// The time up to which this node's mirrors are complete. It does not exceed the closed timestamp of the volume
+    /// list that the node knows.
     pub data: Timestamp,
-    /// By this datacenter's clock.
+    /// When the report was made, by this datacenter's clock.
     pub reported_at: Timestamp,
     /// Parked ranges of the source's mirrors on this node.
     pub parked: u64,
@@ -211,7 +212,8 @@ pub struct ControlState {
     pub boot_counter: u64,
     /// Raised with every change of a volume's record or of `registry_closed`.
     pub registry_version: u64,
-    /// The incarnation of this datacenter's logs for which volumes and counters were renewed last (rollback-detected).
+    /// The last log incarnation for which a rollback was handled, by sealing volumes and skipping ids
+    /// (rollback-detected).
     pub renewed: Incarnation,
 }
 

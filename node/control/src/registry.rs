@@ -36,7 +36,7 @@ pub(crate) struct Registry {
     pub(crate) watermarks: Vec<WatermarkReport>,
     pub(crate) peers: Vec<PeerRecord>,
     pub(crate) mirrors: BTreeMap<VolumeId, NodeId>,
-    /// The mirrors that no longer bound W_data, and whether each is complete on its node.
+    /// The mirrors that no longer limit the data watermark (W_data), and whether each is complete on its node.
     pub(crate) sealed_mirrors: BTreeMap<VolumeId, bool>,
     /// What each node that holds mirrors of a source has reported about them.
     pub(crate) progress: BTreeMap<(DatacenterId, NodeId), NodeProgress>,
@@ -171,7 +171,7 @@ impl Registry {
                 self.expiries.insert(expiry.volume, expiry);
             }
             Row::Rebuild(record) => self.rebuild = Some(record),
-            Row::Applied(_) => {} // only the state machine needs it
+            Row::Applied(_) => {} // only the state machine reads these rows
         }
     }
 
@@ -265,7 +265,7 @@ impl RegistryCache {
     }
 }
 
-/// Brings a registry to the state in `kv`: row by row if it is known which have changed.
+/// Brings a registry to the state in `kv`. Reads only the changed rows if they are known, and all rows otherwise.
 fn refresh(registry: &mut Arc<Registry>, changes: &Changes, kv: &dyn KvRead) -> Result<(), RowError> {
     match changes.between(registry.state.registry_version, registry_version(kv)?) {
         Some(changed) => Arc::make_mut(registry).update(kv, changed),

@@ -1,10 +1,11 @@
 //! Handles a rollback of this datacenter's disks, and looks up the remembered boots of other nodes (rollback-detected).
 //!
-//! A registry that went back would issue volume ids and needle keys a second time, and its volumes would accept appends
-//! at offsets that mirrors elsewhere hold with other bytes. So every volume that could accept appends is sealed, and
-//! both counters jump above anything that can have been issued in the lost period.
+//! A registry that went back in time would issue volume ids and needle keys a second time. Its volumes would also
+//! accept appends at offsets where their mirrors already hold different bytes. So every volume that could accept
+//! appends is sealed, and both counters jump above anything that can have been issued in the lost period.
 //!
-//! Invariants: an incarnation renews once, however often it is requested; nothing here goes back (ids-issued-once).
+//! Invariants: this renewal happens once per incarnation, however often it is requested; no counter decreases
+//! (ids-issued-once).
 
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_types::{DatacenterId, Epoch, FeatureLevel, Incarnation, NodeId, VolumeId};
@@ -48,7 +49,7 @@ pub(crate) fn renew(
     for row in Row::read_all(&*view, VOLUMES)? {
         let Row::Volume(mut record) = row else { continue };
         if record.primary == node && matches!(record.state, VolumeState::Creating | VolumeState::Open) {
-            record.epoch = Epoch(record.epoch.0 + 1); // seal-keeps-acknowledged: refuses the old one
+            record.epoch = Epoch(record.epoch.0 + 1); // seal-keeps-acknowledged: fences the old epoch
             record.state = VolumeState::Sealing;
             put(view, Row::Volume(record));
         }

@@ -32,8 +32,8 @@ const BUDGET: RepairBudget = RepairBudget { copies_max: 16, copies_per_node_max:
 /// From this level on all nodes understand the commands and rows of repair.
 pub(crate) const REPAIR_LEVEL: FeatureLevel = FeatureLevel(1);
 
-/// How long all nodes must have been live before data is moved only for balance. A node that was away first gets back
-/// the work that other nodes took over.
+/// How long all nodes must have been live before data is moved only for balance. The delay lets a returning node first
+/// get back the work that other nodes took over.
 const BALANCE_AFTER: Duration = Duration::from_secs(30);
 
 /// How long non-urgent copies wait for a node that was added and is not running yet.
@@ -65,8 +65,8 @@ impl Inner {
         let is_understood = registry.feature_level >= REPAIR_LEVEL;
         let mut sealed = Vec::new();
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
-        // A silent node without mirrors of growing volumes must stop bounding W_data. An empty `MoveMirrors` removes
-        // its progress row.
+        // A silent node without mirrors of growing volumes must not hold back the data watermark (W_data). An empty
+        // `MoveMirrors` removes the node's progress row.
         for (source, node) in registry.progress.keys() {
             let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Silent);
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);
@@ -122,7 +122,7 @@ impl Inner {
         Ok(())
     }
 
-    /// A plan that has become stale is recomputed in the next round.
+    /// Commits a command. A `StalePlan` refusal is not an error, because the next round plans again.
     pub(crate) async fn commit_repair(&self, command: Command) -> Result<(), ControlError> {
         match self.proposing.propose(command).await? {
             Response::RepairCommitted | Response::MirrorsAssigned => Ok(()),
@@ -142,7 +142,9 @@ impl Inner {
         let MissingLimits { silent_after, repair_after } = self.config.missing;
         let standing = |node: NodeId| {
             if self.is_live(node) || !missing.is_missed(node, now) {
-                Standing::Live // or this node has just started, and gossip has not reached it yet
+                // A node that gossip has not found yet counts as live for a while, because the local node may have just
+                // started.
+                Standing::Live
             } else if registry.lost_nodes.contains(&node) || missing.lasts(node, repair_after, now) {
                 Standing::Gone
             } else if missing.lasts(node, silent_after.min(repair_after), now) {

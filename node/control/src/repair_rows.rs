@@ -31,7 +31,7 @@ pub struct CopyRecord {
     pub to: NodeId,
     /// The primary after the copy.
     pub primary: NodeId,
-    /// By the clock of the leader that planned it.
+    /// When the copy was planned, by the leader's clock.
     pub began: Timestamp,
 }
 
@@ -42,12 +42,12 @@ pub struct ReplacedFile {
     pub volume: VolumeId,
     /// The file contained the whole volume.
     pub whole: bool,
-    /// The node is to delete it.
+    /// The node must now delete the file.
     pub dropped: bool,
 }
 
-/// The mirror of another datacenter's volume that is sealed, and that was complete on some node of this datacenter. The
-/// mirror no longer bounds W_data (`old-mirror-counts`).
+/// A mirror of a sealed volume that has been complete on some node of this datacenter. Such a mirror no longer limits
+/// the data watermark, W_data (`old-mirror-counts`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedMirror {
     pub volume: VolumeId,
@@ -59,7 +59,7 @@ pub struct SealedMirror {
 /// The operator's settings for repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RepairSettings {
-    /// No copy is begun.
+    /// While set, no new copy starts.
     pub paused: bool,
 }
 
@@ -143,7 +143,7 @@ pub(crate) fn cancel_copy(
     Ok(committed(view, state))
 }
 
-/// Records a file that is obsolete, or soon will be. A file on a lost node is already gone.
+/// Records a file that is obsolete, or soon will be. Nothing is recorded for a lost node, whose files are gone.
 pub(crate) fn replace_file(view: &mut Overlay<'_>, file: ReplacedFile) -> Result<(), Failure> {
     if Row::read(view, &lost_node_key(file.node))?.is_none() {
         put(view, Row::ReplacedFile(file));

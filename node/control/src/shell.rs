@@ -1,8 +1,8 @@
 //! `Control`: the control group of this node behind one handle.
 //!
-//! What it is for: starting the group in the order that rollback-detected needs, the public calls, and the background
-//! task that keeps volumes and keys ready. `machine` defines what a command changes, and `writable` decides which
-//! volumes are writable.
+//! This module starts the group in the order that rollback detection requires (rollback-detected). It has the public
+//! calls, and the background task that keeps volumes and keys ready. `machine` defines what a command changes, and
+//! `writable` decides which volumes are writable.
 //!
 //! Invariants: `start` returns only once this node is registered with a boot counter above all earlier ones, and before
 //! that nothing is created or issued; the background tasks end with `shutdown`, or with the last handle.
@@ -117,7 +117,7 @@ pub(crate) struct Inner {
     pub(crate) writable: Writable,
     pub(crate) space: SpaceWork,
     keys: Mutex<KeyLeases>,
-    /// One lease of keys at a time, so that many waiting writers take one range.
+    /// Serializes key leases, so that many waiting writers lease only one range.
     leasing: tokio::sync::Mutex<()>,
     /// Wakes the maintenance.
     wake: Arc<Notify>,
@@ -309,7 +309,7 @@ impl Control {
         for held in reports.iter_mut().filter_map(|report| report.held.as_mut()) {
             held.truncate(held.floor_char_boundary(HELD_REASON_LENGTH_MAX));
         }
-        // Adding the close costs nothing. Without a stamp, only the reports are sent.
+        // The command also closes the registry, which saves a round trip. Without a stamp, only the reports are sent.
         let close = self.inner.proposing.stamp().await.ok();
         let (node, partitions) = (self.inner.config.node, self.inner.config.partitions);
         match self.inner.proposing.propose(Command::Report { node, partitions, reports, close }).await? {
@@ -464,7 +464,7 @@ impl Control {
         }
     }
 
-    /// Call when a node appears in gossip or goes missing. The resulting work is done at once.
+    /// Call when a node appears in gossip or goes missing. Wakes the maintenance task at once.
     pub fn liveness_changed(&self) {
         self.inner.wake.notify_one();
     }
@@ -607,8 +607,8 @@ impl Inner {
         Ok(())
     }
 
-    /// rollback-detected. The session lets a registration of unknown outcome be repeated without looking like a second
-    /// boot.
+    /// Registers this node's boot counter (rollback-detected). The session id lets a registration with an unknown
+    /// outcome be retried without looking like a second boot.
     async fn register_node(&self) -> Result<(), ControlError> {
         let ControlConfig { node, node_info: info, boot_counter, .. } = &self.config;
         let (node, boot_counter, session) = (*node, *boot_counter, entropy::request_id());
@@ -731,8 +731,8 @@ impl Inner {
         if self.space.is_level_in_force() && !self.registry().repair.paused {
             self.writable.leave_garbage();
         }
-        // Run concurrently. A seal may wait for seconds for a silent replica, and so may the creation of a file.
-        // Writers wait for the creation, and W_data waits for the seal.
+        // Run both concurrently, because each may wait seconds for a silent replica and neither may delay the other:
+        // writers wait for new volumes, and the data watermark (W_data) waits for seals.
         let (grown, ()) = futures::join!(self.writable.grow_all(), self.writable.seal_retired());
         if let Err(error) = grown {
             tracing::warn!(%error, "could not create a spare volume");
@@ -763,8 +763,8 @@ async fn maintain(inner: Weak<Inner>, wake: Arc<Notify>, mut stop: watch::Receiv
     }
 }
 
-/// Notifies the followers of the registry when it has changed, and only then. Steps of repair and of the cluster map
-/// are taken at once.
+/// Notifies the watchers of the registry when its version changes. Also wakes the background tasks when the repair rows
+/// or a cluster map change.
 async fn follow(inner: Weak<Inner>, mut applied: watch::Receiver<u64>, mut stop: watch::Receiver<bool>) {
     let mut steps_before = (0, 0);
     loop {

@@ -5,8 +5,8 @@
 //! drops. An open volume with much garbage is sealed early, because only sealed volumes free space. The worker also
 //! moves the indexes of sealed volumes and mirrors to the disk.
 //!
-//! Invariants: the worker changes only files of this node, and needs no agreement with others to free a part of one; it
-//! pauses with repair; clients come first, see `pause_after`.
+//! Invariants: the worker changes only this node's files, and punches holes without agreement from other nodes. It
+//! stops while repair is paused. It throttles itself in favour of clients (see `pause_after`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -31,18 +31,18 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 const FREED_PER_SECOND_MAX: u64 = 512 << 20;
 /// Bytes of one step.
 const STEP_SIZE: u64 = 4 << 20;
-/// After a step the worker sleeps for this many times as long as the step took. A disk that is busy with client I/O is
-/// slow for the worker, which then leaves four fifths of the time to clients.
+/// After a step the worker sleeps for this many times as long as the step took. Steps take longer on a busy disk, so
+/// clients always get at least four fifths of the disk's time.
 const REST_FACTOR: u32 = 4;
 
-/// A volume is searched again when this share of its file has been deleted since the last time ...
+/// A volume is searched again when more than 1/`SEARCH_SHARE` of its file has been deleted since the last search.
 const SEARCH_SHARE: u64 = 32;
-/// ... or after this time, if anything has.
+/// A volume with fewer new deletes is searched again after this time.
 const SEARCH_AGAIN: Duration = Duration::from_secs(30);
 
-/// An open volume is sealed when at least this many of its bytes are deleted ...
+/// An open volume is sealed early only if at least this many of its bytes are deleted.
 const SEAL_DELETED_BYTES_MIN: u64 = 32 << 20;
-/// ... and they are more than this share of it.
+/// The deleted bytes must also exceed 1/`SEAL_SHARE` of the volume.
 const SEAL_SHARE: u64 = 4;
 
 /// What the worker has done, for status and metrics.
@@ -105,7 +105,7 @@ async fn sort_indexes(volumes: &VolumeSet) {
     for volume in volumes.unsorted_indexes() {
         let began = Instant::now();
         if let Err(error) = volumes.sort_index(volume).await {
-            tracing::debug!(%volume, %error, "its index stays in memory for now");
+            tracing::debug!(%volume, %error, "could not move a volume's index to disk; it stays in memory");
         }
         tokio::time::sleep(began.elapsed() * REST_FACTOR).await;
     }
@@ -114,7 +114,7 @@ async fn sort_indexes(volumes: &VolumeSet) {
 async fn round(inner: &Inner, volumes: &VolumeSet, searched: &mut Searched) {
     let states = volumes.states();
     if let Err(error) = report_empty(inner, &states).await {
-        tracing::debug!(%error, "empty volumes are reported again");
+        tracing::debug!(%error, "could not report empty volumes; will retry");
     }
     searched.retain(|volume, _| states.binary_search_by_key(volume, |state| state.header.volume).is_ok());
     let now = Instant::now();
@@ -137,7 +137,7 @@ async fn round(inner: &Inner, volumes: &VolumeSet, searched: &mut Searched) {
 /// Whether enough has been deleted since the last search to look at the whole volume again.
 fn is_due(state: &VolumeStatus, searched: &Searched, now: Instant) -> bool {
     let deleted = state.space.deleted_bytes;
-    // An empty volume is dropped soon, unless a replica elsewhere keeps it.
+    // Empty volumes are searched too, because a replica elsewhere may keep them from being dropped.
     if !(state.sealed || state.mirror) || state.failed.is_some() || deleted == 0 {
         return false;
     }

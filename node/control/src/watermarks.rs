@@ -3,9 +3,11 @@
 //! W_meta of a source is the minimum, over all partitions and the catalog, of what their leaders have applied. W_data
 //! is the minimum of W_meta and the progress of each node that holds mirrors of the source.
 //!
-//! Invariants: a partition or a node with mirrors that has not reported counts as zero; both figures only move forward
-//! (closed-before-watermark). A node's report is bounded by the list of volumes that it knows, and counts a volume
-//! without a holder as zero. So a mirror that was assigned to another node meanwhile can't be skipped.
+//! Invariants (closed-before-watermark):
+//! - A partition, or a node with mirrors, counts as zero until it has reported.
+//! - Both watermarks only move forward.
+//! - A node reports no progress beyond the list of volumes that it knows, and counts a volume without a holder as zero.
+//!   So a watermark can't pass a mirror that was assigned to another node meanwhile.
 
 use meridian_index::kv::Overlay;
 use meridian_types::{NodeId, PartitionId, Timestamp};

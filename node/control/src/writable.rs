@@ -1,8 +1,8 @@
 //! The volumes that this node writes to. They are created in advance, and retired when they are full or have failed.
 //!
-//! What it is for: `lease_volume` without a round trip, the files of volumes that were registered for this node, and
-//! the sealing of full and failed ones. What it does not do: append; decide where copies go (`place` and `topology`
-//! do).
+//! This module lets `lease_volume` return without a round trip. It creates the files of the volumes that were
+//! registered for this node, and seals full and failed volumes. It does not append, and it does not decide where copies
+//! go (`placement_view` and `topology` do).
 //!
 //! The primary of a volume is this node if the code can be met with this node as primary. Otherwise another node is the
 //! primary, and appends are sent there. The leader of the control group also seals the volumes that the repair planner
@@ -154,8 +154,8 @@ impl Writable {
         self.first(class).ok_or_else(|| ControlError::NoWritableVolume { code: class.code, reason: reason() })
     }
 
-    /// Takes a volume out of use at once, because it failed or is full; `seal_retired` does the rest. The links between
-    /// replicas know which node failed (`PlacementView::is_usable`).
+    /// Takes a volume out of use at once, because it failed or is full. `seal_retired` seals it later. The caller need
+    /// not name the failed node, because the links between replicas track that (`PlacementView::is_usable`).
     pub(crate) fn retire(&self, volume: VolumeId) {
         let mut leased = self.leased.lock();
         for volumes in leased.open.values_mut() {
@@ -351,7 +351,9 @@ impl Writable {
                 VolumeState::Open if is_leased => {}
                 VolumeState::Open => match self.files.state(record.id) {
                     Some(status) if !status.sealed && !status.fenced && status.failed.is_none() => {
-                        self.add(record); // first, because a failed resume retires the volume
+                        // Add the volume before resuming it, because a failed resume can only retire a volume that was
+                        // added.
+                        self.add(record);
                         if status.durable > status.committed {
                             self.resume(record.id);
                         }
@@ -373,9 +375,9 @@ impl Writable {
         unmade.map_or(Ok(()), Err)
     }
 
-    /// An append was in flight when this node last stopped. This decides now whether the append counts. Until then the
-    /// volume's closed timestamp does not advance, and the volume would hold W_data until the next append
-    /// (closed-before-watermark).
+    /// Decides whether an append that was in flight when this node last stopped is committed. Until that is decided,
+    /// the volume's closed timestamp does not advance. The volume would then hold back the data watermark (W_data)
+    /// until its next append (closed-before-watermark).
     fn resume(&self, volume: VolumeId) {
         if let Err(error) = self.replicas.resume(volume) {
             tracing::warn!(%volume, %error, "could not recover an interrupted append; sealing the volume");
@@ -384,7 +386,8 @@ impl Writable {
     }
 
     fn add(&self, record: &VolumeRecord) {
-        self.proposing.clock.observe(record.created); // closed-before-watermark: every needle in it is stamped above
+        // closed-before-watermark: every needle in the volume must be stamped above its creation time.
+        self.proposing.clock.observe(record.created);
         let class = self.proposing.cache.get().class_of(record);
         let mut leased = self.leased.lock();
         if !leased.holds(record.id) {
@@ -420,7 +423,8 @@ impl Writable {
     /// Creates the files of a registered volume on all its nodes and opens it for appends.
     async fn make(&self, record: &VolumeRecord) -> Result<(), ControlError> {
         let volume = record.id;
-        self.proposing.clock.observe(record.created); // closed-before-watermark: before its first needle is stamped
+        // closed-before-watermark: the clock must pass the creation time before the first needle is stamped.
+        self.proposing.clock.observe(record.created);
         let made = join_all(record.replicas().map(|node| self.make_on(record, node))).await;
         made.into_iter().collect::<Result<Vec<()>, ControlError>>()?;
         stop_point("volume-made").await; // all replicas have files, and no node may append yet
@@ -437,7 +441,7 @@ impl Writable {
                 Err(ReplicaError::Peer(PeerError::Refused { refusal: PeerRefusal::NoSuchVolume(_), .. }))
                     if Instant::now() < deadline =>
                 {
-                    tokio::time::sleep(UNKNOWN_VOLUME_PAUSE).await; // it has not applied the registration yet
+                    tokio::time::sleep(UNKNOWN_VOLUME_PAUSE).await; // the node has not applied the registration yet
                 }
                 Err(error) => {
                     self.place.suspect(node);
@@ -478,7 +482,8 @@ impl Writable {
         };
         if is_sole {
             if self.files.state(volume).is_some_and(|status| !status.sealed) {
-                self.files.fence(volume, epoch).await?; // again, in case another node gave the volume up
+                // Fence again, because another node may have sealed the volume without reaching this file.
+                self.files.fence(volume, epoch).await?;
                 self.files.seal_at(volume, epoch, length).await?;
             }
             return Ok(());
@@ -515,7 +520,8 @@ impl Writable {
             false => self.replicas.seal(volume, epoch, known).await.map_err(replica_error)?.length,
         };
         if length < known {
-            return Err(ControlError::LostBytes { volume, length, known }); // a sole replica's disk went back
+            // The disk of the only replica went back in time.
+            return Err(ControlError::LostBytes { volume, length, known });
         }
         Ok(length)
     }
@@ -540,11 +546,12 @@ impl Writable {
         self.files.states().into_iter().filter(|status| !status.mirror && own(status.header.volume)).collect()
     }
 
-    /// ids-issued-once, rollback-detected: a file of ours that the registry does not account for means that the
-    /// registry went back in time, and would issue ids and offsets again. Call before anything is created, with the
-    /// files as they were before this node registered itself. Files that are read later could cause a false alarm:
-    /// another node may seal a volume at any time, and the new epoch may reach the local file before the local
-    /// registry.
+    /// Fails if the registry does not account for one of `files`. Such a file means that the registry went back in
+    /// time, and would issue ids and offsets again (ids-issued-once, rollback-detected).
+    ///
+    /// Call this before anything is created, with the files as they were before this node registered. A later listing
+    /// could cause a false alarm: another node may seal a volume at any time, and the new epoch may reach the local
+    /// file before the local registry.
     pub(crate) fn check_files(&self, files: &[VolumeStatus]) -> Result<(), ControlError> {
         let registry = self.proposing.cache.get();
         for status in files {

@@ -57,7 +57,8 @@ async fn a_code_that_can_not_be_met_is_refused_with_what_is_missing() {
     assert_eq!(error.to_string(), "300 needs three copies in other datacenters; the cluster has two");
     let failed = stack.control.lease_volume(code("200")).await.unwrap();
     stack.control.report_failed(failed).await;
-    stack.until(|control| control.volumes().len() > VOLUMES_OPEN_TARGET).await; // other codes still work
+    // The refused codes must not block others: the failed volume is still replaced.
+    stack.until(|control| control.volumes().len() > VOLUMES_OPEN_TARGET).await;
     stack.stop().await;
 }
 
@@ -77,7 +78,8 @@ async fn keys_and_volume_ids_are_never_issued_twice_across_restarts() {
         let next = stack.control.lease_volume(code("200")).await.unwrap();
         assert!(next != volume && !retired.contains(&volume), "a retired volume came back");
         if life % 2 == 0 {
-            stack.until_state(volume, VolumeState::Sealed).await; // the other runs stop at any point of the seal
+            // Even runs wait for the seal. Odd runs stop at an arbitrary point of it.
+            stack.until_state(volume, VolumeState::Sealed).await;
             retired.insert(volume);
         }
         for record in stack.control.volumes() {
@@ -152,7 +154,7 @@ async fn the_next_volume_is_there_before_the_one_in_use_is_full() {
         };
         assert!(refused.take_another(), "{refused}");
         stack.control.report_failed(volume).await;
-        // No round trip, no file to be made: a writer that finds its volume full goes on at once.
+        // A writer that finds its volume full must continue at once, without a round trip or a file creation.
         let next = futures::FutureExt::now_or_never(stack.control.lease_volume(code("200")));
         let next = next.expect("the lease must not wait").unwrap();
         assert!(next != volume && ready.contains(&next), "the next volume was not created in advance");
@@ -178,7 +180,7 @@ async fn a_boot_counter_that_went_back_is_refused_with_the_reason() {
         }
     }
     let stack = Stack::start(directory.path(), 8).await;
-    assert_eq!(stack.control.boot_counter(), 2, "the datacenter's own counter rose with each registration");
+    assert_eq!(stack.control.boot_counter(), 2, "the datacenter's boot counter must count each registration");
     stack.stop().await;
 }
 
@@ -201,9 +203,9 @@ async fn a_registered_volume_without_a_file_gets_one() {
     let stack = Stack::start(directory.path(), 2).await;
     let volume = VolumeId::new(1, datacenter(1)).unwrap();
     assert_eq!(stack.control.volume(volume).unwrap().state, VolumeState::Open);
-    assert_eq!(stack.control.lease_volume(code("200")).await.unwrap(), volume, "and it is the one in use");
+    assert_eq!(stack.control.lease_volume(code("200")).await.unwrap(), volume, "it must be the volume in use");
     stack.append(volume).await;
-    assert_eq!(stack.control.volumes().len(), VOLUMES_OPEN_TARGET, "no further one in its place");
+    assert_eq!(stack.control.volumes().len(), VOLUMES_OPEN_TARGET, "an extra volume was created");
     stack.stop().await;
 }
 

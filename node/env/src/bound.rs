@@ -2,14 +2,14 @@
 //!
 //! ```text
 //! two slots of 4096 bytes; in each: length u8 | record(ClockBound, 1): counter, bound
-//! a third slot, once the datacenter was given up: length u8 | record(ClockBound, 1): true
+//! a third slot, once the datacenter was declared lost: length u8 | record(ClockBound, 1): true
 //! ```
 //!
 //! The slots are written alternately, so that a torn write leaves the previous one intact; the slot with the greater
 //! counter is valid. They are 4096 bytes apart, so that no device writes both at once. See docs/formats/clock-bound.md.
 //!
-//! The third slot belongs to this file because it serves the same purpose as the bound: it determines whether the node
-//! may issue a stamp.
+//! The third slot records that the other datacenters have given up this one, that is, declared it lost. It is in this
+//! file because, like the bound, it determines whether the node may issue a stamp.
 //!
 //! Invariants: a bound is durable before `write` returns; a file that exists has at least one intact slot, because it
 //! is renamed into place only after that slot is synced.
@@ -77,7 +77,7 @@ impl BoundFile {
         let Some((counter, bound)) = newest else {
             return Err(BoundError::Damaged { path: path.to_owned(), reason: reasons.join("; ") });
         };
-        // A damaged slot counts as missing: the other datacenters send their notice again.
+        // A damaged third slot counts as missing. That is safe, because the other datacenters repeat their notice.
         let is_given_up = read_slot(GIVEN_UP_OFFSET)? == given_up_slot();
         Ok((Self { file, counter, is_given_up }, (bound != Timestamp::ZERO).then_some(bound)))
     }
@@ -114,7 +114,7 @@ fn given_up_slot() -> Vec<u8> {
 }
 
 fn slot_of(record: &[u8]) -> Vec<u8> {
-    let mut slot = vec![u8::try_from(record.len()).expect("two numbers are short")];
+    let mut slot = vec![u8::try_from(record.len()).expect("a record fits in 255 bytes")];
     slot.extend_from_slice(record);
     slot.resize(SLOT_SIZE, 0);
     slot

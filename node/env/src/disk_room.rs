@@ -1,9 +1,9 @@
 //! Room for metadata on a disk that objects, or other programs, have filled (full-disk-keeps-metadata).
 //!
 //! The metadata store cannot continue after a write to its log has run out of space. It therefore checks the free space
-//! before each sync, and waits while there is too little. During the wait the store has not failed, acknowledges
-//! nothing, and still serves reads. Shortly before the disk is that full, a ballast file beside the log is deleted.
-//! Deletes and trimming use its space, and then free more.
+//! before each sync, and waits while there is too little. During the wait the store acknowledges no writes, but it
+//! still serves reads. Shortly before the disk is that full, a ballast file beside the log is deleted. The freed space
+//! lets object deletes and log trimming run, and these free more space.
 //!
 //! ```text
 //! free space   what is still accepted
@@ -67,7 +67,7 @@ impl Room {
 
 type FreeBytes = Box<dyn Fn(&Path) -> Option<u64> + Send + Sync>;
 
-/// See the module.
+/// Tracks which writes the metadata store's disk has room for, and manages the ballast file.
 pub struct DiskRoom {
     /// The directory of the store.
     directory: PathBuf,
@@ -105,7 +105,8 @@ impl DiskRoom {
     }
 
     fn free(&self) -> u64 {
-        (self.free)(&self.directory).unwrap_or(u64::MAX) // an unknown disk is used until it fails
+        // If the free space is unknown, assume that there is room.
+        (self.free)(&self.directory).unwrap_or(u64::MAX)
     }
 
     /// Checks the free space, and deletes the ballast if the disk is almost full.
@@ -169,7 +170,8 @@ impl DiskRoom {
         if let Err(error) = made {
             tracing::info!(%error, "could not create the ballast file");
             self.has_no_ballast.store(true, Ordering::Relaxed);
-            let _ = std::fs::remove_file(&path); // an empty one takes no room
+            // Ignoring an error is harmless, because an empty file takes no space.
+            let _ = std::fs::remove_file(&path);
         }
     }
 }
@@ -185,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    /// A disk whose free space the test sets; the ballast counts.
+    /// A disk whose free space the test sets. The size of the ballast file is subtracted from it.
     fn disk(free: u64) -> (Arc<DiskRoom>, Arc<AtomicU64>, tempfile::TempDir) {
         let directory = tempfile::tempdir().unwrap();
         let set = Arc::new(AtomicU64::new(free));
@@ -207,7 +209,7 @@ mod tests {
         assert_eq!(room.look(), Room::DeletesOnly);
         assert_eq!(room.free(), BALLAST_BYTES);
         room.keep_ballast();
-        assert_eq!(room.free(), BALLAST_BYTES, "none is made on a full disk");
+        assert_eq!(room.free(), BALLAST_BYTES, "a ballast was created on a full disk");
         free.store(1 << 30, Ordering::Relaxed);
         room.keep_ballast();
         assert_eq!((room.look(), room.free()), (Room::Metadata, (1 << 30) - BALLAST_BYTES));

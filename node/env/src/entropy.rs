@@ -1,13 +1,13 @@
 //! Randomness of the operating system, and ids made from it.
 //!
-//! Invariants: keys are generated on request. Ids use bytes that were generated in advance, because every write needs
-//! two ids. Each byte is used once.
+//! Invariants: bytes for keys are generated on request. Bytes for ids are generated in advance, to save time: every
+//! write needs two ids. Each byte is used once.
 
 use std::cell::RefCell;
 
 use meridian_types::{Cookie, RequestId};
 
-/// Bytes that a thread generates in advance: generating a few costs far more than copying them.
+/// The number of bytes that a thread generates in advance. One large call is much cheaper than many small ones.
 const AHEAD: usize = 512;
 
 struct Ahead {

@@ -1,11 +1,12 @@
 //! The hybrid clock of a node: the only source of stamps in the process.
 //!
-//! `ClockGuard` makes the decisions; this shell adds the lock, the wall clock, and the thread that persists the bound
-//! in advance. The thread writes only while stamps are requested, so that an idle node writes nothing; the first stamp
-//! after an idle period therefore waits for one sync.
+//! `ClockGuard` decides which stamps may be issued. This module adds the lock, the wall clock, and a thread that
+//! persists the bound: an upper limit for stamps, written in advance so that a restart never repeats a stamp. The
+//! thread writes only while stamps are requested, so an idle node writes nothing. The first stamp after an idle period
+//! therefore waits for one sync.
 //!
 //! Invariants:
-//! - No stamp is issued above a bound that is not durable (stamps-below-durable-bound).
+//! - No stamp is issued above the last durable bound (stamps-below-durable-bound).
 //! - If the bound cannot be persisted any more, no stamp above the last durable bound is ever issued
 //!   (failed-sync-is-final).
 //! - The lock is never held across I/O.
@@ -32,7 +33,7 @@ const STEP_WAIT_MS: u64 = 4_000;
 /// back, and is an error.
 const RESTART_WAIT_SKEWS_MAX: u64 = 2;
 
-/// See the module.
+/// Issues strictly increasing stamps, also across restarts.
 pub struct HybridClock {
     shared: Arc<Shared>,
     config: ClockConfig,
@@ -46,7 +47,7 @@ struct Shared {
     wanted: Condvar,
     /// Wakes blocked threads when the bound has advanced or can no longer advance.
     moved: Condvar,
-    /// The same for tasks; the value has no meaning.
+    /// Wakes async tasks on the same events as `moved`. The value has no meaning.
     progress: watch::Sender<u64>,
     failed: OnceLock<String>,
     /// No more stamps are issued.
@@ -108,14 +109,15 @@ impl HybridClock {
         self.shared.stamp(&mut self.shared.state.lock())
     }
 
-    /// As `next`, but waits for a restart and for the bound to be persisted; both take at most about half the allowed
-    /// skew.
+    /// As `next`, but waits until the bound is persisted and, after a restart, until the wall clock has passed the old
+    /// bound. Each wait takes at most about half the allowed skew.
     ///
     /// # Errors
     /// `WaitForBound` when the bound cannot be persisted any more (`failed` returns the reason); `RestartWait` when the
     /// wall clock is too far back to wait for. The others: see `ClockError`.
     pub async fn next_waiting(&self) -> Result<Timestamp, ClockError> {
-        let mut progress = self.shared.progress.subscribe(); // before the attempt, so that no change is missed
+        // Subscribe before the attempt, so that no change is missed.
+        let mut progress = self.shared.progress.subscribe();
         loop {
             match self.next() {
                 Ok(stamp) => return Ok(stamp),
@@ -207,8 +209,9 @@ impl HybridClock {
         self.shared.state.lock().guard.last()
     }
 
-    /// An upper bound of all stamps that nodes of this datacenter have issued so far, if their clocks agree within the
-    /// limit: a stamp is at most half of the limit above the wall clock of its node (stamps-below-durable-bound).
+    /// An upper bound of all stamps that nodes of this datacenter have issued so far. It holds if their clocks agree
+    /// within the allowed skew, because a stamp is at most half that skew above its node's wall clock
+    /// (stamps-below-durable-bound).
     pub fn stamped_through(&self) -> Timestamp {
         self.last().max(self.wall().plus_ms(2 * self.config.skew_ms_max))
     }
@@ -260,7 +263,8 @@ impl Drop for HybridClock {
         self.shared.state.lock().stopping = true;
         self.shared.wanted.notify_one();
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // a panic there has been printed
+            // If the thread panicked, the panic hook has already printed it.
+            let _ = thread.join();
         }
     }
 }
@@ -271,7 +275,7 @@ impl Shared {
         if self.forbidden.load(Ordering::Relaxed) {
             return Err(ClockError::DiskWentBack);
         }
-        // Both are read under the lock, so that the guard gets the readings in their order.
+        // Read the wall clock and the monotonic clock under the lock, so that the guard gets the readings in order.
         let wall = self.clock.wall();
         self.check_wall(state, wall)?;
         let stamp = state.guard.next(wall);

@@ -58,7 +58,8 @@ impl Delivery {
             let name = &self.rule.webhook;
             let problem = format!("this node has no webhook {name:?}: add it to node.toml and restart the node");
             self.show(None, Some(&problem));
-            return std::future::pending().await; // the log keeps the events
+            // Never finish. The committed progress makes the log keep the events for a later leader.
+            return std::future::pending().await;
         };
         let mut delivery = EventDelivery::new(reported);
         let (mut events, mut oldest, mut place) = (Vec::new(), None, None);
@@ -107,7 +108,8 @@ impl Delivery {
                     }
                 },
                 DeliveryEffect::Wait { until_ms, for_entries } => {
-                    (events, place) = (Vec::new(), None); // they are read again
+                    // Free the events and the permit during the wait. The events are read again afterwards.
+                    (events, place) = (Vec::new(), None);
                     let due = tokio::time::sleep_until(began + Duration::from_millis(until_ms));
                     tokio::select! {
                         () = due => {}
@@ -149,7 +151,7 @@ impl Delivery {
         Ok(reading.await??)
     }
 
-    /// The first failure in a row is logged for operators.
+    /// Counts and logs a failed request. Only the first failure in a row is logged at info level.
     fn note_failure(&self, result: &DeliveryEvent, is_first: bool) {
         let (DeliveryEvent::Refused { reason } | DeliveryEvent::Failed { reason }) = result else { return };
         if let Some(counts) = self.figures.counts.get(&self.rule.webhook) {

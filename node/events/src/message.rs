@@ -51,7 +51,7 @@ fn record(bucket: &BucketRow, rule: &str, region: &str, event: &ObjectEvent) -> 
     })
 }
 
-/// Hex digits that sort like the changes of a key.
+/// The event's stamp in hex. Sorting these strings gives the order of the changes of a key.
 fn sequencer(event: &ObjectEvent) -> String {
     event.stamp.to_bytes().iter().map(|byte| format!("{byte:02X}")).collect()
 }

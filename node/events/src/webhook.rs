@@ -1,7 +1,9 @@
 //! A webhook: an address that receives events, and the HTTP client for it.
 //!
-//! Invariants: a request ends within `REQUEST_TIMEOUT` and `REST_TIMEOUT`; at most `REQUESTS_MAX` run at once; a
-//! redirect is not followed, because it would carry the secret header to another address; the secret is in no log.
+//! Invariants:
+//! - A request ends within `REQUEST_TIMEOUT` plus `REST_TIMEOUT`, and at most `REQUESTS_MAX` run at once.
+//! - A redirect is not followed, because it would carry the secret header to another address.
+//! - The secret is never logged.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -92,7 +94,7 @@ impl Webhook {
         Ok(Self { config, client, places: Arc::new(Semaphore::new(REQUESTS_MAX)) })
     }
 
-    /// Returns a permit, if no other delivery is waiting for one.
+    /// Returns a permit without waiting; `None` if none is free.
     pub fn free_place(&self) -> Option<Place> {
         Arc::clone(&self.places).try_acquire_owned().ok()
     }

@@ -1,10 +1,12 @@
 //! Starts and stops the deliveries of this node: one for each event rule in each partition that it leads.
 //!
-//! A rule whose webhook this node does not know has a delivery too, which only holds the rule's position in the log.
+//! A rule whose webhook is not configured on this node also has a delivery. That delivery sends nothing, and only keeps
+//! the rule's pending events in the log.
 //!
-//! Invariants: a rule has at most one delivery in a partition on this node, and the old delivery has ended before the
-//! next one begins; the progress of a rule is deleted only when the catalog's leader confirms that the rule no longer
-//! exists, in a query made after this node began to lead the partition.
+//! Invariants:
+//! - On this node, a rule has at most one delivery per partition. The old delivery ends before the next one begins.
+//! - The progress of a rule is deleted only when the catalog's leader confirms that the rule no longer exists. That
+//!   query must be made after this node began to lead the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +30,8 @@ use crate::webhook::{Webhook, WebhookConfig, WebhookError};
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often leaders and rules are checked.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two reads of all rules: this multiple of the duration of the last read, at most `RULES_PAUSE_MAX`.
+/// The pause between two reads of all rules is this multiple of the duration of the last read, but at most
+/// `RULES_PAUSE_MAX`.
 const RULES_PAUSE_FACTOR: u32 = 20;
 const RULES_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// After this time the rules are read even if the catalog's logs have no new entries, because repairs change rows
@@ -300,7 +303,7 @@ impl Worker {
     /// Reads the rules if they may have changed; returns whether it did.
     async fn read_rules(&mut self) -> Result<bool, EventsError> {
         let began = Instant::now();
-        // Read before the rules, so that a change during the reading is noticed.
+        // Read the catalog's position before the rules, so that a concurrent change causes another read.
         let catalog = self.inner.position(PartitionId::CATALOG);
         let is_current = catalog.is_some() && catalog == self.catalog && self.rules_read.elapsed() < RULES_AGE_MAX;
         if is_current || began < self.rules_due {

@@ -46,7 +46,7 @@ pub enum FileKind {
     Directory,
     /// A symbolic link. The content of the object is the target.
     Link,
-    /// This kind and the following ones are empty objects that only the kernel interprets.
+    /// A named pipe. Pipes, sockets and devices are stored as empty objects that only the kernel interprets.
     Pipe,
     Socket,
     CharacterDevice,

@@ -125,7 +125,7 @@ mod tests {
     fn a_second_release_and_a_withdrawn_request_change_nothing_else() {
         let mut budget = WriteBudget::new(10);
         let (held, waiting, last) = (budget.request(8), budget.request(8), budget.request(2));
-        assert_eq!(budget.release(waiting.id()), [last.id()], "the request behind it has room");
+        assert_eq!(budget.release(waiting.id()), [last.id()], "the next request must be granted");
         assert!(budget.release(waiting.id()).is_empty());
         budget.release(held.id());
         budget.release(held.id());
@@ -162,7 +162,7 @@ mod tests {
                     waiting.retain(|(other, _)| *other != id);
                     for granted in budget.release(id) {
                         let (next, bytes) = waiting.pop_front().unwrap();
-                        prop_assert_eq!(next, granted, "granted in their order");
+                        prop_assert_eq!(next, granted, "requests were granted out of order");
                         held.insert(granted, bytes);
                     }
                 }

@@ -398,7 +398,7 @@ impl Client {
         }
     }
 
-    /// Notes the time of a response. Returns the reason if the same request may succeed later.
+    /// Updates the clock offset from the response's `Date` header. Returns the failure reason if a retry may succeed.
     fn noted(&self, response: &Response<Bytes>) -> Option<String> {
         if let Some(unix_ms) = unix_ms_of(response.headers(), "date") {
             let ahead_ms = unix_ms as i64 - self.clock.wall().unix_ms() as i64;
@@ -429,7 +429,7 @@ impl Client {
     }
 }
 
-/// The reason if the same request may succeed later.
+/// The failure reason, if the response is a temporary failure that is worth a retry.
 fn temporary_failure(response: &Response<Bytes>) -> Option<String> {
     let is_temporary = matches!(
         response.status(),

@@ -3,20 +3,21 @@
 //! ```text
 //!   stored version   ░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░
 //!   buffered parts            ▓▓  ▓                 ▓▓▓▓▓▓▓▓▓▓      in memory, each reserved in the write budget
-//!   sealed parts                                              ████  completely written; sent while the writer goes on
+//!   sealed parts                                              ████  completely written; uploading in the background
 //! ```
 //!
 //! `commit` combines all of this into one new version. Ranges that were not written are copied inside the store, and
 //! gaps in buffered parts are read from the stored version. A small file is stored with one PUT. Bytes of sealed parts
 //! can't be read back before the commit, so an access to them commits first.
 //!
-//! If the budget is exhausted, a writer first commits its own buffered parts, and then waits. A waiting file therefore
-//! holds no memory that other files wait for (`write-budget-holds`). Parts of idle files are committed by
-//! `on_pressure`. A file that is written in many places keeps small pages instead of parts (`scattered`).
+//! Memory for parts comes from one write budget for all files. If it is exhausted, a writer first commits its own
+//! buffered parts, and then waits. So a waiting file holds no memory that other files wait for (`write-budget-holds`).
+//! `on_pressure` commits idle files. A file that is written in many places keeps small pages instead (`scattered`).
 //!
-//! Invariants: `commit` returns `Ok` only when the store has acknowledged everything that was written before; a part
-//! exists only while its full size is reserved, also while it is sent; after an error, or when a commit was cancelled,
-//! the uncommitted bytes are discarded, and every later use of this content returns the error.
+//! Invariants:
+//! - `commit` returns `Ok` only when the store has acknowledged all earlier writes.
+//! - The full size of a part stays reserved in the budget until the part has been uploaded.
+//! - After an error or a cancelled commit, the uncommitted bytes are discarded, and every later use returns the error.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -148,7 +149,7 @@ impl HeldFile<'_> {
     /// Changes the key of the object.
     pub async fn set_key(&mut self, key: String) {
         self.state.key = key;
-        // If the store has copied the object, the ETag may be another one.
+        // If the store renamed the object by copying it, the ETag may have changed.
         let state = &mut *self.state;
         if let (Some(stored), Ok(head)) =
             (&mut state.stored, self.config.client.head(&self.config.bucket, &state.key).await)
@@ -245,7 +246,7 @@ impl FileContent {
         if !state.has_parts() && range.end <= state.stored_end {
             let (key, stored) = (state.key.clone(), state.stored.clone());
             let Some(stored) = stored else { return Ok(Bytes::new()) };
-            drop(state); // other readers go on meanwhile
+            drop(state); // unlock, so that other readers need not wait for the store
             return match self.read_stored(&key, &stored, range.clone()).await {
                 Err(FileError::Changed) if self.config.follows_writers => self.read_changed(range).await,
                 read => read,
@@ -311,7 +312,8 @@ impl FileContent {
                 self.reserve_part(state, index).await?;
             }
             if state.scattered.is_some() && !self.write_scattered(state, at, piece).await? {
-                continue; // the file was stored, and uses whole parts again
+                // Memory ran out and the file was committed. Write this piece again, into a whole part.
+                continue;
             }
             let is_complete = state.buffered.get_mut(&index).is_some_and(|part| {
                 let end = start + piece.len();
@@ -532,7 +534,8 @@ impl FileContent {
         if !state.is_written && !state.has_new_attributes {
             return Ok(());
         }
-        // If this future is dropped before its end, the parts that it has taken are lost.
+        // Mark the file as failed until the commit ends. If this future is dropped, the parts that it has taken are
+        // lost.
         state.failed = Some(FileError::Failed("storing the file was interrupted".to_owned()));
         let outcome = match state.is_written {
             false => self.commit_attributes(state).await,
@@ -550,7 +553,7 @@ impl FileContent {
                 Ok(())
             }
             Err(error) if !state.is_written => {
-                // The content is as before, and can still be used.
+                // Only an attribute change failed. The content is intact, so undo the change and keep the file usable.
                 state.failed = None;
                 (state.attributes, state.has_new_attributes) = (state.stored_attributes.clone(), false);
                 self.show(state);
@@ -660,7 +663,7 @@ impl FileContent {
         }
     }
 
-    /// Only for files without buffered parts, because it may wait for memory.
+    /// Reserves an empty part. This may wait for memory, so call it only when the file has no buffered parts.
     async fn empty_part(&self) -> Part {
         let reservation = self.reserve_with_nothing_held().await;
         Part { data: Vec::new(), written: Extents::default(), reservation }
@@ -739,7 +742,8 @@ impl State {
     fn check(&mut self) -> Result<(), FileError> {
         match self.failed.clone() {
             None => Ok(()),
-            Some(error) => Err(self.fail(error)), // a cancelled commit may have left parts
+            // Call `fail` again to release any parts that a cancelled commit left behind.
+            Some(error) => Err(self.fail(error)),
         }
     }
 

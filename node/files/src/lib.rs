@@ -1,10 +1,9 @@
 //! The file layer: objects of a bucket as files in directories, with POSIX attributes, random writes and locks. The
 //! mount and WebDAV use it.
 //!
-//! It sends S3 requests that are signed with the keys of the user (`client`). So users, policies, quotas, encryption
-//! and homes of buckets apply to files as to any other S3 client, and a file is the object that S3 clients see (ADR
-//! 0206). Requests reach the S3 gateway through a `Transport`: HTTP from a mount, or an in-memory connection inside a
-//! node.
+//! It sends S3 requests that are signed with the keys of the user (`client`). So policies, quotas, encryption and a
+//! bucket's home datacenter apply as for any other S3 client. A file is the same object that S3 clients see (ADR 0206).
+//! Requests reach the S3 gateway through a `Transport`: HTTP from a mount, or an in-memory connection inside a node.
 //!
 //! ```text
 //!   mount (FUSE) · WebDAV

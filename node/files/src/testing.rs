@@ -46,7 +46,7 @@ pub(crate) struct Store {
     pub reads: Mutex<Vec<std::ops::Range<usize>>>,
     /// Refuses every request that stores bytes, like a temporarily unavailable store.
     pub is_full: AtomicBool,
-    /// Refuses such requests permanently.
+    /// Refuses every request that stores bytes with a permanent quota error.
     pub has_quota: AtomicBool,
 }
 

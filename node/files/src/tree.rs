@@ -88,7 +88,8 @@ impl FileTree {
     pub fn key(&self, path: &str) -> Result<String, FileError> {
         let key = format!("{}{path}", self.root);
         if key.len() >= OBJECT_KEY_LENGTH_MAX {
-            return Err(FileError::LongName); // the slash of a directory must fit, too
+            // `>=` leaves room for the trailing slash of a directory's key.
+            return Err(FileError::LongName);
         }
         let is_free = self.is_reserved || !format!("{key}/").starts_with(RESERVED);
         if is_free && !key.contains('\0') { Ok(key) } else { Err(FileError::BadName) }
@@ -243,7 +244,7 @@ impl FileTree {
             return self.rename_directory(from, (&old, &new)).await;
         }
         match self.client.rename(&self.bucket, &old, &new, is_new).await {
-            // The response of an earlier attempt may have been lost.
+            // An earlier attempt may have succeeded and lost its response. The target then has the source's ETag.
             Err(FileError::NotFound) if self.find(to).await.is_ok_and(|found| found.etag == source.etag) => Ok(()),
             renamed => renamed,
         }
@@ -259,7 +260,8 @@ impl FileTree {
             .for_all_below(from, |key| async move {
                 let to = format!("{new}{}", &key[old.len()..]);
                 match self.client.rename(&self.bucket, &key, &to, false).await {
-                    Err(FileError::NotFound) => Ok(()), // deleted meanwhile
+                    // Another client has deleted the key since the listing.
+                    Err(FileError::NotFound) => Ok(()),
                     renamed => renamed,
                 }
             })
@@ -343,7 +345,8 @@ impl FileTree {
         }
         let attributes = FileAttributes::of(&[], true, self.owner, self.client.now_ns());
         match self.put_marker(parent, &attributes, true).await {
-            Err(FileError::Exists) => Ok(()), // created meanwhile
+            // Another client has just created the marker.
+            Err(FileError::Exists) => Ok(()),
             stored => stored,
         }
     }
@@ -351,7 +354,8 @@ impl FileTree {
     async fn put_marker(&self, path: &str, attributes: &FileAttributes, is_new: bool) -> Result<(), FileError> {
         let key = if path.is_empty() { self.root.to_string() } else { format!("{}/", self.key(path)?) };
         if key.is_empty() {
-            return Ok(()); // the attributes of a bucket are those of the mount
+            // The root of a bucket has no marker object. Its attributes are the defaults of the mount.
+            return Ok(());
         }
         let condition = is_new.then(|| ("if-none-match", "*".to_owned()));
         match self.client.put((&self.bucket, &key), &attributes.metadata()?, Bytes::new(), condition).await {

@@ -52,7 +52,7 @@ impl WriteBuffer {
             (Reservation { buffer: self.clone(), id: grant.id() }, granted)
         };
         if let Some(granted) = granted {
-            // The sender is dropped only together with this request.
+            // The sender is dropped only after the grant or with this reservation, so the result can be ignored.
             let _ = granted.await;
         }
         reservation
@@ -110,7 +110,8 @@ mod tests {
         let first = buffer.reserve(8).await;
         let mut waiting = Box::pin(buffer.reserve(8));
         assert!((&mut waiting).now_or_never().is_none());
-        drop(first); // granted, but never polled again
+        // This grants the waiting request, whose future is then dropped without another poll.
+        drop(first);
         drop(waiting);
         assert_eq!(buffer.used_bytes(), 0);
         assert!(buffer.try_reserve(20).is_some());

@@ -1,7 +1,10 @@
-//! Follows the framing of HTTP/1.1 requests on a connection and detects anything that lets two parsers disagree about
-//! where a request ends (request smuggling): a bare line feed, a folded header, two lengths, a length together with an
-//! encoding, a length or an encoding that is not in its plainest form. Also detects request heads (request line and
-//! headers) that are too long.
+//! Follows the framing of HTTP/1.1 requests on a connection, to prevent request smuggling. It detects anything that
+//! lets two parsers disagree about where a request ends:
+//! - a bare line feed or a folded header;
+//! - two lengths, or a length together with an encoding;
+//! - a length or an encoding that is not in its plainest form.
+//!
+//! It also detects request heads (request line and headers) that are too long.
 //!
 //! hyper tolerates some of these; RFC 9112 §2.2, §5.2 and §6.3 allow refusing all of them. This crate only observes:
 //! it parses nothing of a request but its framing, and leaves everything else to hyper.
@@ -13,7 +16,8 @@
 /// Only this many bytes of a line are kept. A `Content-Length` or `Transfer-Encoding` line can be longer only if it is
 /// padded, and is then refused.
 const LINE_KEPT_MAX: usize = 128;
-/// The largest request line and headers together. Signed headers take 8 KiB, a key and a presigned query a few more.
+/// The maximum size of the request line and headers together. Signed headers take up to 8 KiB, and an object key and a
+/// presigned query take a few KiB more.
 pub const HEAD_SIZE_MAX: usize = 32 << 10;
 /// The most digits of a length in bytes: those of `u64::MAX`.
 const LENGTH_DIGITS_MAX: usize = 20;

@@ -29,7 +29,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const TEXT_LENGTH_MAX: usize = 2048;
 /// Replaces a secret.
 const REDACTED: &str = "REDACTED";
-/// Substrings of the names of secrets, in lower case, and names that contain one but are not secret.
+/// A query parameter is secret if its lower-case name contains one of these strings and is not in `NO_SECRETS`.
 const SECRET_NAMES: [&str; 9] =
     ["signature", "token", "credential", "secret", "customer-key", "password", "authorization", "jwt", "accesskeyid"];
 const NO_SECRETS: [&str; 2] = ["continuation-token", "nextcontinuationtoken"];
@@ -116,7 +116,9 @@ impl AccessLog {
         match signal(SignalKind::hangup()) {
             Ok(mut hangups) => {
                 while hangups.recv().await.is_some() {
-                    self.send(Note::Look); // a full queue soon drains, and the writer checks regularly anyway
+                    // The message is dropped if the queue is full. That is harmless, because the writer also checks
+                    // periodically.
+                    self.send(Note::Look);
                 }
             }
             Err(failure) => {
@@ -231,7 +233,7 @@ pub fn redacted(query: &str) -> String {
 }
 
 fn is_secret(name: &str) -> bool {
-    // A name may be percent-encoded. One that does not decode is not a name that any parser reads.
+    // Decode the name first, so that percent-encoding can't hide a secret from this check.
     let name = decoded(name).to_ascii_lowercase();
     !NO_SECRETS.contains(&name.as_str()) && SECRET_NAMES.iter().any(|secret| name.contains(secret))
 }

@@ -72,7 +72,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeadGuard<S> {
         let unfinished = this.framing.unfinished_head();
         if unfinished != this.held {
             this.held = unfinished;
-            this.place.hold(unfinished); // the connection ends when its place is evicted
+            // The result can be ignored: if this slot was evicted, the listener closes the connection.
+            this.place.hold(unfinished);
         }
         if this.framing.heads() > 0 {
             this.first_head = None;

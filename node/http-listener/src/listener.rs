@@ -134,7 +134,8 @@ impl Listener {
         let (name, shutdown_timeout, counts) = (self.name, self.limits.shutdown_timeout, Arc::clone(&self.counts));
         let max = self.limits.connections_max;
         let connections = Places::new(PlaceLimits { max, bytes_max: HEADS_SIZE_MAX, reserved: max / RESERVED_PART });
-        let handshakes_max = self.limits.handshakes_max.max(1); // with none the port could not serve
+        // With a limit of zero, no TLS client could connect.
+        let handshakes_max = self.limits.handshakes_max.max(1);
         let handshakes = Places::new(PlaceLimits { max: handshakes_max, bytes_max: 0, reserved: 0 });
         let (stop, stopping) = watch::channel(false);
         let (tls, refusal) = (self.tls.is_some(), self.refusal);
@@ -169,8 +170,8 @@ impl Listener {
                         add_one(&counts.connections_refused);
                         tracing::warn!(port = name, "a connection past the limit was refused");
                         if !tls {
-                            // The refusal fits into an empty socket buffer. Waiting for the write would need another
-                            // queue.
+                            // One write without waiting is enough, because the refusal fits into the empty socket
+                            // buffer. Waiting would need a queue of refused connections.
                             let _ = stream.try_write(refusal);
                         }
                     }
@@ -247,7 +248,8 @@ where
             }
             Ok(Err(failure)) => {
                 add_one(&counts.handshakes_failed);
-                tracing::debug!(port = name, %failure, "a TLS handshake failed"); // debug: scanners cause it all day
+                // Log at debug level only, because port scanners cause this all the time.
+                tracing::debug!(port = name, %failure, "a TLS handshake failed");
                 None
             }
             Err(_) => {
@@ -296,7 +298,8 @@ where
             .keep_alive_timeout(PING_INTERVAL);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         if let Err(failure) = watcher.watch(connection).await {
-            tracing::debug!(port = self.listener.name, %failure, "a connection ended"); // debug: this is normal
+            // Log at debug level only, because clients often just disconnect.
+            tracing::debug!(port = self.listener.name, %failure, "a connection ended");
         }
     }
 }

@@ -19,7 +19,8 @@ use tokio::sync::oneshot;
 
 /// The most unauthenticated requests of both ports together.
 const REQUESTS_MAX: usize = 1024;
-/// The most bytes of their bodies. The largest document that an anonymous client may send fits (`xml_body_size_max`).
+/// The most bytes buffered for the bodies of unauthenticated requests. This fits the largest document that an anonymous
+/// client may send (`xml_body_size_max`).
 const REQUESTS_SIZE_MAX: usize = 8 << 20;
 /// The time limit for a body that must be read before its sender is authenticated.
 pub const UNAUTHENTICATED_BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,7 +71,8 @@ pub struct Eviction(oneshot::Receiver<()>);
 impl Eviction {
     pub async fn evicted(self) {
         if self.0.await.is_err() {
-            std::future::pending::<()>().await; // the place is kept, or was released
+            // The place was kept or released, so it will never be evicted.
+            std::future::pending::<()>().await;
         }
     }
 }
@@ -111,7 +113,8 @@ impl Places {
         let oldest = taken.open.keys().copied().find(|number| Some(*number) != except);
         let Some(open) = oldest.and_then(|number| taken.open.remove(&number)) else { return false };
         taken.bytes -= open.bytes;
-        let _ = open.evict.send(()); // its holder may be ending at the same time
+        // The send fails if the holder has just ended, which is harmless.
+        let _ = open.evict.send(());
         self.evicted.fetch_add(1, Ordering::Relaxed);
         true
     }
@@ -211,7 +214,7 @@ mod tests {
         assert!(!all[2].0.keep(false), "the last place is reserved for administrators");
         let (newer, newer_lost) = places.enter().unwrap();
         assert!(newer.keep(true));
-        assert!(places.enter().is_none(), "all are kept");
+        assert!(places.enter().is_none(), "no place can be free while all are kept");
         let lost: Vec<bool> = all.into_iter().map(|(_, lost)| is_evicted(lost)).collect();
         assert_eq!((lost, is_evicted(newer_lost)), (vec![false, false, true], false));
         assert!(places.enter().is_some(), "dropped places must be free again");
@@ -223,11 +226,11 @@ mod tests {
         let (first, first_lost) = places.enter().unwrap();
         let (second, second_lost) = places.enter().unwrap();
         assert!(first.hold(60) && first.hold(50) && second.hold(50));
-        assert!(!second.hold(101), "too many for any place");
+        assert!(!second.hold(101), "more than the pool's limit must be refused");
         let (third, third_lost) = places.enter().unwrap();
         assert!(third.hold(10));
         assert!(is_evicted(first_lost) && !first.hold(1));
-        assert!(third.hold(100), "the others make room");
+        assert!(third.hold(100), "other places must be evicted to make room");
         assert!(is_evicted(second_lost) && !is_evicted(third_lost));
         drop(third);
         assert_eq!(places.taken.lock().bytes, 0);

@@ -1,9 +1,10 @@
 //! What is common to every request at a client port: its id, what the gateway notes about it, the count of its body's
 //! bytes, and its line in the access log once the response has been sent.
 //!
-//! Invariants: each request has exactly one line, even if the client disconnects before or during the response; what
-//! the note holds (`AccessNote::held`) is released when the response's body ends, and not before; at most one piece of
-//! a response's body waits to be sent.
+//! Invariants:
+//! - Each request has exactly one log line, even if the client disconnects before or during the response.
+//! - The resource in `AccessNote::held` is released when the response's body ends, and not before.
+//! - At most one large piece of a response's body waits to be sent.
 
 use std::any::Any;
 use std::hash::{BuildHasher, RandomState};

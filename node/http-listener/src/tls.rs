@@ -109,7 +109,7 @@ impl ClientTls {
     /// reloaded files are in use.
     pub fn look(&self, anyway: bool) -> bool {
         let mut seen = self.seen.lock();
-        // Taken before the files are read, so that a write during the read is noticed the next time.
+        // Read the file metadata before the contents, so that the next check notices a write during the read.
         let now: Vec<_> = self.files.iter().map(IdentityFiles::stamps).collect();
         if *seen == now && !anyway {
             return false;
@@ -340,17 +340,18 @@ mod tests {
         let files = Files::new();
         let tls = files.open().unwrap();
         let first = config(&tls);
-        assert!(!tls.look(false) && Arc::ptr_eq(&first, &config(&tls)), "nothing changed");
+        assert!(!tls.look(false) && Arc::ptr_eq(&first, &config(&tls)), "unchanged files were reloaded");
         let (certificate, key) = pair();
         let (_, other) = pair();
-        files.write(&certificate, &other); // half of a renewal
+        // Simulate a half-finished renewal: the key does not match the certificate.
+        files.write(&certificate, &other);
         assert!(!tls.look(false) && Arc::ptr_eq(&first, &config(&tls)));
         assert!(!tls.look(false));
         let failed = || tls.counts.reload_failed.load(Ordering::Relaxed);
         assert_eq!(failed(), 1, "the failure must be counted once");
         files.write(&certificate, &key);
         assert!(tls.look(false) && !Arc::ptr_eq(&first, &config(&tls)));
-        assert!(tls.look(true), "SIGHUP reloads");
+        assert!(tls.look(true), "a forced check must reload");
         assert_eq!((tls.counts.reloaded.load(Ordering::Relaxed), failed()), (2, 1));
         std::fs::remove_file(&files.certificate).unwrap();
         assert!(!tls.look(false));

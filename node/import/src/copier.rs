@@ -1,7 +1,9 @@
 //! Performs the steps of an import for one bucket: reads a version at the source, verifies it and stores it here.
 //!
-//! Invariants: bytes that do not match a checksum of the source are never stored; a response that may come from a
-//! broken source is confirmed by another request before anything is removed.
+//! The source is the S3 store that the bucket is imported from.
+//!
+//! Invariants: bytes that do not match the source's checksum are never stored. A second request confirms that a version
+//! is gone before it is removed here, because the first response may have come from a broken source.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -96,8 +98,8 @@ impl Copier {
             Some("null") => source.iter().find(|version| version.id.is_none()),
             Some(id) => source.iter().find(|version| version.id.as_deref() == Some(id)),
         };
-        // Import only the wanted version. The other versions are left to the background passes, and so are removals,
-        // which the passes limit.
+        // Import only the wanted version. The background passes import the other versions. They also do all removals,
+        // because they enforce the limit on removals.
         for step in reconcile(&source, &here, false) {
             let Step::Import { source, slot } = step else { continue };
             if Some(&source) != wanted {
@@ -139,7 +141,7 @@ impl Copier {
         }
         let (body, is_verified) = match etag {
             None => (None, Arc::new(AtomicBool::new(true))),
-            // Without an id, the source would return the newest version of the key.
+            // Name the null version explicitly. Without an id, the source would return the newest version of the key.
             Some(_) => match self.open(key, id.or(self.source.null_id().await?), each_part).await? {
                 Opened::Body(body, is_verified) => (Some(*body), is_verified),
                 Opened::WrittenBack => return Ok(Done::Kept),

@@ -1,7 +1,7 @@
 //! The imports of a cluster as one node sees them, and reads of objects that are not imported yet.
 //!
-//! Every node of every datacenter has one handle. It learns from the bucket rows which buckets are imported, and from
-//! where.
+//! Every node of every datacenter has one `Imports`. It learns from the bucket rows which buckets are imported, and
+//! from which S3 store (the source).
 //!
 //! Invariants: a source that does not respond delays a read once, and is then not contacted for `DOWN_FOR`; objects
 //! that clients wrote here are never looked up at the source (import-yields).
@@ -507,7 +507,7 @@ mod tests {
         let head = |etag: &str, modified_ms| ObjectHead { etag: etag.to_owned(), modified_ms, ..ObjectHead::default() };
         let here = Here::Imported { etag: Some("a".to_owned()), modified_ms: 5_123 };
         assert!(!differs(&here, &head("a", 5_000)) && differs(&here, &head("b", 5_000)));
-        assert!(differs(&here, &head("a", 6_000)) && !differs(&here, &head("b", 4_000)), "it may be an older response");
+        assert!(differs(&here, &head("a", 6_000)) && !differs(&here, &head("b", 4_000)), "must ignore an older head");
         assert!(differs(&Here::Nothing, &head("a", 0)) && !differs(&Here::Written, &head("b", 9_000)));
     }
 
@@ -534,6 +534,6 @@ mod tests {
         assert!(page.truncated && page.next_key.as_deref() == Some("c"));
         let after_version = Some(VersionName::Original("3".to_owned()));
         let page = versions_page(&ListVersionsRequest { after_version, ..request }, there());
-        assert_eq!(page.versions.len(), 3, "the marker is only at the source");
+        assert_eq!(page.versions.len(), 3, "a marker that exists only at the source must work");
     }
 }

@@ -1,13 +1,15 @@
-//! The import of one bucket as a state machine: passes over the source, page by page, until a pass after the cut-over
-//! finds nothing new.
+//! The import of one bucket as a state machine. It makes passes over the source store, page by page. It ends when a
+//! pass finds nothing new after the cut-over, the moment when clients have stopped using the source.
 //!
 //! `step(now, event) → effects`, without clock and I/O; `worker` performs the effects and returns their results as
 //! events. The saved progress is all that a restart needs: the machine continues after the last finished key.
 //!
-//! Invariants: a page is finished only when all of its steps have ended, and a restart skips a page only if its
-//! completion was saved; a pass with errors never ends an import; until the machine has ended, it always waits for the
-//! event of an effect, so it never stalls. Objects are removed only up to `REMOVALS_MAX`, because an empty source may
-//! also be a broken one. Once that limit was exceeded, they are removed only after an operator's decision.
+//! Invariants:
+//! - A page is finished only when all of its steps have ended. A restart skips a page only if its completion was saved.
+//! - A pass with errors never ends an import.
+//! - Until the machine has ended, some effect is always pending, so it never stalls.
+//! - A pass removes a limited number of objects (`REMOVALS_MAX`), because a source that lists few objects may be
+//!   broken. Once that limit was exceeded, objects are removed only after an operator's decision.
 
 use crate::link::{Amount, ImportLink, ImportProgress};
 use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
@@ -178,7 +180,7 @@ impl Job {
                 self.state = State::Ended;
                 vec![self.save(now_ms), Effect::End]
             }
-            // `Saved` after a save that nothing waits for.
+            // Ignore other events, such as `Saved` after a save that nothing waits for.
             (state, _) => {
                 self.state = state;
                 Vec::new()

@@ -14,7 +14,7 @@ pub const ERRORS_KEPT_MAX: usize = 20;
 /// The source of one bucket, and how it is imported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportLink {
-    /// The name of the import. It may have many buckets.
+    /// The name of the import. All buckets of one import have the same name here.
     pub name: String,
     /// Such as `https://minio.example.com:9000`.
     pub endpoint: String,
@@ -109,7 +109,7 @@ pub struct ImportProgress {
     pub after: Option<String>,
     /// The last finished local-only key of the page that follows `after`.
     pub here_after: Option<String>,
-    /// The amount that the running pass has seen at the source, and how much of it was here.
+    /// `seen` is the amount that the running pass has seen at the source. `here` is the part of it that exists here.
     pub seen: Amount,
     pub here: Amount,
     /// The amount imported so far from the current page. Only for display: a restart lists that page again.

@@ -167,7 +167,7 @@ impl MinioIam {
         let policy = session_policy.filter(|policy| !policy.is_null());
         let is_local = claims.keys().all(|claim| LOCAL_CLAIMS.contains(&claim.as_str()));
         let place = self.users.iter().position(|user| user.name == parent);
-        // The keys of a disabled user do not work either.
+        // The access keys of a disabled user are disabled too.
         let is_active = status != "off" && place.is_none_or(|place| self.users[place].keys[0].is_active);
         let key = MinioKey { access_key: access_key.clone(), secret_key, is_active };
         let reason = match (place, policy) {
@@ -357,12 +357,12 @@ mod tests {
         assert_eq!(keys, [("alice", "alicealice", true), ("svc1", "s1", true)]);
         assert_eq!((&alice.policies[..], &alice.groups[..]), (&["plainrw".to_owned()][..], &["devs".to_owned()][..]));
         assert_eq!(iam.groups, [MinioGroup { name: "devs".to_owned(), policies: vec!["consoleAdmin".to_owned()] }]);
-        assert_eq!(iam.left_out.len(), 3, "the keys svc2 and svc5, and a policy: {:?}", iam.left_out);
+        assert_eq!(iam.left_out.len(), 3, "expected svc2, svc5 and one policy: {:?}", iam.left_out);
         let of_root: Vec<_> = iam.users[1..].iter().map(|user| (&*user.name, &*user.policies[0])).collect();
         assert_eq!(of_root, [("svc3", "minio-root"), ("svc4", "svc4-policy")]);
         assert!(!iam.users[2].keys[0].is_active && iam.policies["svc4-policy"].contains("s3:GetObject"));
         let policy: Value = serde_json::from_str(&iam.policies["plainrw"]).unwrap();
-        assert_eq!(policy["Statement"][0]["Action"], json!(["s3:*"]), "no actions of MinIO itself");
+        assert_eq!(policy["Statement"][0]["Action"], json!(["s3:*"]), "MinIO's own actions must be dropped");
         let admin: Value = serde_json::from_str(&iam.policies["consoleAdmin"]).unwrap();
         assert_eq!(
             admin["Statement"],

@@ -35,7 +35,7 @@ pub struct ObjectHead {
     pub etag: String,
     pub modified_ms: u64,
     pub version_id: Option<String>,
-    /// At most one, the fastest to verify.
+    /// One of the object's checksums. If it has several, this is the one that is fastest to verify.
     pub checksum: Option<Checksum>,
     /// The number of parts of a multipart object. Set only if a part was requested.
     pub parts: Option<u16>,
@@ -81,7 +81,7 @@ impl ObjectHead {
         };
         let modified = headers.get(LAST_MODIFIED).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         let modified = modified.and_then(|date| date.duration_since(std::time::UNIX_EPOCH).ok());
-        // With other kinds of encryption, the ETag says nothing about the bytes.
+        // The ETag is an MD5 only without encryption or with SSE-S3 (`AES256`).
         let encryption = amz("x-amz-server-side-encryption");
         Self {
             attributes,

@@ -95,8 +95,9 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
         // only whole seconds.
         let last = if before == Some(version.modified_ms) { rank } else { 0 };
         before = Some(version.modified_ms);
-        // An imported version keeps its slot when older ones are removed at the source. A version without an id is
-        // identified by its content. Among equal versions, the oldest one after the last rank is chosen.
+        // An imported version keeps its slot when older ones are removed at the source, so look for it here first. A
+        // version whose id can't be kept is matched by content. If several match, take the oldest one ranked above
+        // `last`.
         let id = ImportedVersion::kept_id(id);
         let of_time = here.iter().rev().filter(|there| there.modified_ms == version.modified_ms && there.id == id);
         let mut known = of_time.filter(|there| there.version != VersionId::Null).filter(|there| match id {
@@ -125,7 +126,7 @@ pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: boo
             Some(there) => {
                 let is_unchanged = there.modified_ms == version.modified_ms && is_same_content(version, there);
                 let is_here = !there.is_imported || kept_id.is_some() || is_unchanged;
-                // A null version is replaced in its place.
+                // A changed null version is overwritten by its import, so it must not be removed as well.
                 known.extend((is_here || id == VersionId::Null).then_some(id));
                 is_here
             }

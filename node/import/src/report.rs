@@ -70,7 +70,7 @@ pub struct BucketReport {
     /// The number of changes by the last complete pass; 0 if the bucket and its source were equal.
     pub last_changes: u64,
     pub last_errors: u64,
-    /// Versions.
+    /// The numbers of versions that were imported, removed and written back.
     pub imported: u64,
     pub removed: u64,
     pub written_back: u64,
@@ -118,8 +118,8 @@ pub struct ChangeRequest {
     pub without_source: bool,
 }
 
-/// How long `start` waits for every gateway to learn of the import. The worker waits for that without a time limit
-/// before it copies.
+/// How long `start` waits for every gateway to learn of the import. A timeout is harmless, because the worker waits
+/// again, without a limit, before it copies anything.
 const KNOWN_WAIT: Duration = Duration::from_secs(5);
 const KNOWN_PAUSE: Duration = Duration::from_millis(100);
 
@@ -167,7 +167,7 @@ impl Imports {
         }
         let mut begun = Vec::with_capacity(new.len());
         for (name, bucket, expected, home) in new {
-            // Only the home of a bucket accepts its writes.
+            // A bucket with a home datacenter accepts writes only there, so that datacenter must run the import.
             let datacenter = home.unwrap_or_else(|| self.objects.datacenter());
             let link = ImportLink {
                 name: request.name.clone(),
@@ -196,8 +196,8 @@ impl Imports {
             let _is_first = self.objects.revise_document(&bucket, DocumentKind::ImportProgress, first).await?;
             begun.push(row);
         }
-        // Until a gateway knows of the import, it does not find objects at the source, and its deletes leave no
-        // markers.
+        // Wait until every gateway knows of the import. Until then a gateway does not look for objects at the source,
+        // and its deletes leave no delete markers.
         let known = async {
             for row in &begun {
                 while !self.objects.knows_import_everywhere(row).await? {

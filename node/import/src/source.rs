@@ -62,7 +62,7 @@ pub type RequestBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + S
 
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// `code` is S3's, or empty.
+    /// The source returned an error. `code` is the S3 error code, or empty.
     #[error("the source responded {status} {code}: {message}")]
     Refused { status: StatusCode, code: String, message: String },
     #[error("the source can't be reached: {0}")]
@@ -290,7 +290,7 @@ impl Source {
         match self.send(Method::HEAD, "", "", &[]).await {
             Ok(_) => Ok(true),
             Err(SourceError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(false),
-            // Its objects may be readable nevertheless.
+            // The key may be denied access to the bucket itself and still be allowed to read its objects.
             Err(SourceError::Refused { status: StatusCode::FORBIDDEN, .. }) => Ok(true),
             Err(error) => Err(error),
         }
@@ -323,7 +323,7 @@ impl Source {
     /// # Errors
     /// As `list`.
     pub async fn versions_of(&self, key: &str) -> Result<Vec<SourceVersion>, SourceError> {
-        // The key sorts before all other keys that begin with it.
+        // List with the key as the prefix. The key sorts before all longer keys, so it is on the first page.
         if self.traits().await?.has_versions {
             let page = self.list_versions(key, None, PAGE_OF_KEY).await?;
             let found = page.keys.into_iter().find(|(found, _)| found == key);
@@ -409,7 +409,8 @@ impl Source {
         if page.truncated {
             page.token = Some(document.text_of("NextContinuationToken").to_owned()).filter(|token| !token.is_empty());
             if page.objects.is_empty() && page.common_prefixes.is_empty() {
-                return Err(does_not_continue()); // it would look as if nothing followed
+                // Callers would mistake an empty truncated page for the end of the listing.
+                return Err(does_not_continue());
             }
         }
         Ok(page)
@@ -482,7 +483,7 @@ impl Source {
         let length = size.to_string();
         let mut headers = headers.to_vec();
         headers.push(("content-length", &length));
-        // The response comes after the last byte.
+        // The response comes only after the last byte is sent, so the timeout grows with the size.
         let wait = RESPONSE_WAIT + Duration::from_secs(size / WRITTEN_PER_SECOND_MIN);
         self.send_body(Method::PUT, key, "", &headers, (PayloadClaim::Unsigned, body), wait).await.map(drop)
     }

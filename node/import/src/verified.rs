@@ -33,7 +33,8 @@ impl PartHasher {
                 self.end_part();
                 match self.sizes.pop() {
                     Some(size) => self.left = size,
-                    None => return, // more bytes than the parts have: another check reports that
+                    // The body is longer than its parts. The size check elsewhere reports that.
+                    None => return,
                 }
                 continue;
             }

@@ -28,8 +28,8 @@ const LOOK: Duration = Duration::from_secs(1);
 const STEPS_IN_FLIGHT_MAX: usize = 32;
 /// Maximum number of keys on a page that exist only here. If the source lists nothing, all keys fall on one page.
 const ONLY_HERE_MAX: usize = 10_000;
-/// How long the nodes of a datacenter may take to apply a change of the catalog. A node leaves delete markers only from
-/// when it learns of an import until it learns of its end.
+/// How long the nodes of a datacenter may take to apply a change of the catalog. The import waits this long at its
+/// start and end, so that every node has begun or stopped writing delete markers for it.
 pub(crate) const NODES_LAG_MAX: Duration = Duration::from_secs(2);
 /// The pause after the catalog did not accept a change.
 const RETRY: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ impl Imports {
         let buckets = self.objects.list_buckets().await?;
         let is_due = |bucket: &BucketRow| match self.linked(bucket) {
             Ok(Some(linked)) => linked.link.datacenter == self.objects.datacenter(),
-            // The link is removed before the import finishes.
+            // Without a link, the import may still have to clean up. Its progress shows whether it has finished.
             Ok(None) => progress_of(bucket)
                 .is_some_and(|progress| !progress.finished && progress.datacenter == Some(self.objects.datacenter())),
             Err(error) => {
@@ -147,7 +147,8 @@ impl Imports {
         }
     }
 
-    /// Gateways of all datacenters must leave delete markers before anything is copied (import-yields).
+    /// Waits until the gateways of all datacenters know that the import has begun or ended. They must write delete
+    /// markers before anything is copied, or the import could restore a deleted object (import-yields).
     async fn wait_until_known(&self, bucket: &BucketRow, progress: &ImportProgress) -> Result<(), ObjectError> {
         let mut waited = Duration::ZERO;
         while !self.objects.knows_import_everywhere(bucket).await? {

@@ -144,7 +144,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.state.closed
     }
 
-    /// rollback-detected: the sequence and the hash chain continue under the new incarnation.
+    /// Raises the incarnation of the local log after a rollback (rollback-detected). The sequence numbers and the hash
+    /// chain continue.
     fn raise_incarnation(&mut self, to: Incarnation) {
         self.state.incarnation = self.state.incarnation.max(to);
     }

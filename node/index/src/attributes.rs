@@ -72,7 +72,8 @@ pub struct Annotations {
     pub acl: Option<Stamped<Option<String>>>,
     /// The latest date ever set under COMPLIANCE; it holds regardless of `retention`.
     pub compliance_until_unix_ms: u64,
-    /// Stored by `stored_annotations`, because rows of older releases do not have it.
+    /// Changed user metadata. `stored_annotations` serializes it separately, because rows of older releases do not have
+    /// this field.
     #[serde(skip)]
     pub metadata: Option<Stamped<Vec<(String, String)>>>,
 }

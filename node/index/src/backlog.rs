@@ -46,7 +46,8 @@ pub fn unarrived(
         let (stamp, mutation) = (entry.stamp, entry.mutation.clone());
         let write = match version_in(entry) {
             Some((bucket, key, version)) => {
-                // An annotated version has the stamp of its write, and its bytes were replicated with that write.
+                // A change of annotations counts no bytes, because they were replicated with the original write. Its
+                // row keeps the stamp of that write, which differs from the entry's stamp.
                 let body = version.body().filter(|_| version.stamp == stamp);
                 Unarrived {
                     stamp,

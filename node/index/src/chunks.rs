@@ -1,12 +1,14 @@
 //! The location of an object's bytes: references to chunks, each a needle of some volume, and to runs of chunks.
 //!
-//! An object of 5 TiB has 1.3 million chunks, far more than a row can name individually. Chunks of a body that are in
-//! one volume, with consecutive keys and the same cookie, therefore share a reference, which is no larger than that of
-//! one chunk.
+//! An object of 5 TiB has 1.3 million chunks, far more than a row can name individually. So chunks that are in one
+//! volume and have consecutive keys and the same cookie form a run. One reference names the whole run, and is no larger
+//! than the reference to a single chunk.
 //!
-//! Invariants: every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` plain bytes); the needles of a
-//! run are stamped on the same side of each horizon (horizon-before-sweep); the stored form of a reference to one chunk
-//! is the same as before runs existed.
+//! Invariants:
+//! - Every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` plain bytes).
+//! - The stamps of a run's needles never cross a horizon, a time below which unreferenced needles may be deleted
+//!   (horizon-before-sweep).
+//! - The stored form of a reference to one chunk is the same as before runs existed.
 
 use std::time::Duration;
 

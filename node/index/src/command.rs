@@ -151,7 +151,7 @@ pub enum Operation {
         number: u16,
         part: Part,
     },
-    /// `apply` checks order, ETags and sizes of the parts, because they cannot change during it
+    /// `apply` checks the order, ETags and sizes of the parts, because no part can change while `apply` runs
     /// (upload-has-one-datacenter).
     CompleteUpload {
         bucket: BucketId,
@@ -217,9 +217,9 @@ pub enum Operation {
         name: String,
         change: GroupChange,
     },
-    /// Catalog only: the last step of an agreement of all members, refused unless the attempt holds the catalog's write
-    /// freeze of the bucket. The same entry lifts that write freeze, so that the catalog shows which attempts are
-    /// undecided (freeze-bucket-everywhere).
+    /// Catalog only: commits a change that all members have agreed on. It is refused unless the attempt holds the
+    /// bucket's write freeze in the catalog. The same entry lifts that freeze, so the remaining freezes show which
+    /// attempts are undecided (freeze-bucket-everywhere).
     UnderWriteFreeze {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
@@ -242,8 +242,8 @@ pub enum Operation {
         row: Box<DatacenterRow>,
         before: Option<Stamp>,
     },
-    /// The bytes of the version stamped `lost` are lost with their datacenter: returns its key to a row of the reclaim
-    /// queue, or deletes it (`forgotten-leaves-last`). From feature level 2 on.
+    /// The bytes of the version stamped `lost` were lost with their datacenter. Restores the key from the reclaim queue
+    /// row `to`, or deletes the key if there is none (`forgotten-leaves-last`). From feature level 2 on.
     FallBack {
         bucket: BucketId,
         key: ObjectKey,
@@ -313,7 +313,8 @@ pub enum Operation {
         name: LoanName,
         old_names: Vec<OldName>,
     },
-    /// Removes the old name of an object whose new name is in this datacenter, unless that was done (`old_names`).
+    /// Removes the old name of a renamed object whose new name has reached this datacenter. Does nothing if the old
+    /// name is already removed (`old_names`).
     RemoveOldName {
         bucket: BucketId,
         name: OldName,

@@ -138,7 +138,8 @@ impl ComparedRow {
     }
 
     /// The row as it was at a comparison point. If the row has changed since, `superseded` is the version that was the
-    /// newest at that point. `None`: both datacenters had nothing, or may have removed the tombstone.
+    /// newest at that point. Returns `None` if the row did not exist then, or is a tombstone that either datacenter may
+    /// have removed.
     pub(crate) fn at(self, point: &ComparisonPoint, superseded: Option<&ObjectVersion>) -> Option<Self> {
         let Self::Version { bucket, key, version } = self else { return Some(self) };
         let version = match point.includes(version.stamp) {
@@ -194,7 +195,7 @@ pub(crate) fn judge(
     (one, one_at): (Stored, &ReplicaPosition),
     (other, other_at): (Stored, &ReplicaPosition),
 ) -> Verdict {
-    // One of the datacenters may have removed the tombstone.
+    // A settled tombstone equals a missing row, because either datacenter may already have removed it.
     let is_settled = |row: &ComparedRow| {
         row.tombstone().is_some_and(|stamp| stamp.timestamp <= one_at.settled.max(other_at.settled))
     };
@@ -228,7 +229,8 @@ fn judge_missing(
     missing: &ReplicaPosition,
     is_missing_in: impl Fn(&ComparedRow, &ReplicaPosition) -> bool,
 ) -> Verdict {
-    // The other datacenter may have removed a tombstone that is not applied here yet.
+    // The row may not have reached the other datacenter yet. Or that datacenter has applied a delete that has not
+    // arrived here, and has already removed the tombstone.
     if is_missing_in(&row, missing) || !having.has_settled_of(missing) {
         return Verdict::InFlight;
     }

@@ -8,8 +8,8 @@
 //! [`Comparison`] makes the requests, and [`respond`] computes the replies. Both are pure: shells carry
 //! [`ComparisonRequest`] and [`ComparisonReply`] between them.
 //!
-//! Invariants: every request is of bounded size, and so is its reply; a view that is too old for the other datacenter
-//! costs another request, and never reports a false difference.
+//! Invariants: requests and replies have a bounded size. If one side's snapshot is too old for the other datacenter,
+//! that costs another request, but never causes a false difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -271,8 +271,9 @@ impl<P: Plant> Comparison<P> {
         Ok(Some(ComparisonRequest { position: replica_position(kv, self.machine.datacenter)?, wanted }))
     }
 
-    /// Processes the reply to the last request, and returns the rows that differ. `kv` is the view of that request:
-    /// rows that the other datacenter has applied since are then recognised as such.
+    /// Processes the reply to the last request, and returns the rows that differ. `kv` must be the view that the
+    /// request was made from, so that changes which the other datacenter has applied since are recognised as in
+    /// transit.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row of the partition's own state is damaged.
@@ -294,7 +295,8 @@ impl<P: Plant> Comparison<P> {
                 }
                 return self.compare_rows(kv, (&position, &reply.position), &range, rows);
             }
-            _ => {} // not the reply to this request: the next cycle compares the range again
+            // Ignore a reply that does not match the request. The next cycle compares the range again.
+            _ => {}
         }
         Ok(Vec::new())
     }
@@ -351,7 +353,8 @@ impl<P: Plant> Comparison<P> {
                 Verdict::Differs(None) => logged_row(kv, self.machine.datacenter, (&one, &other))?,
             };
             let is_right = |stored: &Stored, settled: Timestamp| match (stored, &right) {
-                (_, None) => true, // not known
+                // The right row is unknown, so neither side is called wrong.
+                (_, None) => true,
                 (Stored::Row(row), Some(right)) => row.content() == right.content(),
                 (Stored::Nothing, Some(right)) => right.tombstone().is_some_and(|it| it.timestamp <= settled),
                 (Stored::Damaged, Some(_)) => false,
@@ -474,7 +477,8 @@ fn fingerprints(kv: &dyn KvRead, point: &ComparisonPoint, ranges: &[KeyRange]) -
             match ComparedRow::decode(row, value).map(|found| found.at(point, superseded.get(row))) {
                 Ok(Some(found)) => print.add(row, &found.content()),
                 Ok(None) => {}
-                Err(_) => print.add(row, value), // damaged: it differs from the intact one
+                // Hash the raw bytes of a damaged row, so that the fingerprint differs from that of the intact row.
+                Err(_) => print.add(row, value),
             }
             Ok(Step::Next)
         })?;

@@ -41,7 +41,8 @@ pub fn kept_loser(
         if version.stamp == loser {
             kept = Some(version);
         } else if version.stamp.datacenter == loser.datacenter {
-            kept = None; // its own datacenter replaced it, and has deleted its bytes
+            // The loser's own datacenter had overwritten it, and has deleted its bytes.
+            kept = None;
         }
         Ok(if kept.is_some() { Step::Next } else { Step::Stop })
     })?;
@@ -74,7 +75,7 @@ mod tests {
         };
         for group in [&a, &b] {
             assert_eq!(kept(group, lost[1].stamp, 1), Some(lost[1].kind.clone()));
-            assert_eq!(kept(group, lost[0].stamp, 1), None, "its own datacenter replaced it");
+            assert_eq!(kept(group, lost[0].stamp, 1), None, "an overwritten loser must not be kept");
             assert_eq!(kept(group, won, 1), None);
             assert_eq!(kept(group, lost[1].stamp, LOSERS_KEPT_MS + 1000), None);
         }

@@ -101,7 +101,8 @@ impl World {
         };
         let mut proposal = self.groups[group].proposal(operation);
         let skew = self.random.below(12) as u64;
-        let raw = (proposal.stamp.timestamp.raw() + skew).saturating_sub(3).max(1); // some are stale
+        // Subtracting 3 makes some stamps stale, which tests `Restamp`.
+        let raw = (proposal.stamp.timestamp.raw() + skew).saturating_sub(3).max(1);
         proposal.stamp = stamp(raw, Self::id(group));
         let greatest = self.groups[group].greatest();
         let outcome = self.groups[group].submit(proposal.clone());
@@ -271,7 +272,7 @@ impl World {
             let (won, lost) = (&self.happened[&winner], &self.happened[&loser]);
             assert_eq!((bucket, lost_key), (BUCKET, key(lost.key)), "seed {}", self.seed);
             assert!(winner > loser && won.key == lost.key, "seed {}", self.seed);
-            assert!(!won.knew.contains(&loser) && !lost.knew.contains(&winner), "seed {}: no conflict", self.seed);
+            assert!(!won.knew.contains(&loser) && !lost.knew.contains(&winner), "seed {}: false conflict", self.seed);
             recorded.insert(loser);
         }
         for text in KEYS {

@@ -25,7 +25,8 @@ pub enum CopyReason {
     Joining,
     /// All of its disks were lost.
     DisksLost,
-    /// The logs of the others no longer reach back to its cursors. It continues to serve the data that it has.
+    /// The other datacenters have removed log entries that this one still needs. It continues to serve the data that it
+    /// has.
     AwayTooLong,
 }
 
@@ -248,7 +249,7 @@ mod tests {
         let row = CopyRow { after: Bytes::from_static(b"o"), ..CopyRow::new(CopyReason::DisksLost, time(300)) };
         let bytes = row.to_record();
         assert_eq!(bytes[..2], [RecordKind::CopyRow as u8, 1]);
-        // reason, began, phase, one byte of key, no logs, no rows, no bytes
+        // The fields are: reason, began, phase, a key of one byte, no logs, 0 rows, 0 bytes.
         assert_eq!(hex::encode(&bytes[2..bytes.len() - 4]), "01ac0200016f000000");
         assert_eq!(CopyRow::from_record(&bytes).unwrap(), row);
     }

@@ -27,9 +27,9 @@ pub enum DatacenterState {
     Leaving,
     /// No longer part of the cluster, for ever: its identity is not accepted again (identity-by-certificate).
     Forgotten,
-    /// It will never return. Its identity is not accepted, and the other datacenters agree on how much of its data they
-    /// hold together. Until then it still counts for the stable times, so nothing is released
-    /// (`forgotten-leaves-last`). Then it is forgotten.
+    /// The datacenter will never return, and its identity is no longer accepted. The other datacenters must agree on
+    /// how much of its data they hold together, and then it becomes `Forgotten`. Until then it still counts for the
+    /// stable times, so nothing is released (`forgotten-leaves-last`).
     Lost,
 }
 

@@ -1,9 +1,9 @@
-//! The encryption data in a row: the method, and the object's data key, sealed.
+//! How an object is encrypted, as recorded in its row: the method, and the object's sealed (encrypted) data key.
 //!
 //! Opening the key requires a master key, which is never stored here. `meridian-object` seals and opens the keys.
 //!
-//! Invariants: the data is written with the version and never changed; a customer's key is not stored, only the data
-//! key that it seals.
+//! Invariants: these fields are written with the version and never change. A customer's key is never stored; the row
+//! holds only the data key that it seals.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@
 //! 0 text | 1 md5 [u8; 16] | 2 md5 [u8; 16], parts u32
 //! ```
 //!
-//! Invariants: every text is restored exactly. So an ETag is packed only if its hex digits are lower case and its part
-//! count has no leading zeros. Human-readable serde formats keep the text.
+//! Invariants: unpacking returns exactly the original text. So an ETag is packed only if its hex digits are lower case
+//! and its part count has no leading zeros. Human-readable serde formats keep the text.
 
 use std::borrow::Cow;
 

@@ -1,12 +1,12 @@
-//! Events: the notifications that a bucket's webhooks get for the entries of a datacenter's own log, and how far each
-//! webhook has received them (events-wait-for-accept).
+//! Webhook events, derived from the entries of this datacenter's own replication log, and the delivery progress of each
+//! webhook (events-wait-for-accept).
 //!
-//! The local log contains exactly the writes that this datacenter accepted, in their order, so no other datacenter
-//! reports them too. Nothing is written for an event: a webhook costs one row in each partition.
+//! The local log contains exactly the writes that this datacenter accepted, in order. So each write is reported by one
+//! datacenter only. Events are not stored separately: a webhook needs only one progress row in each partition.
 //!
-//! Invariants: each read covers a bounded number of entries; entries that were removed before they were read are
-//! counted; an entry stays while a webhook needs it, but only the last `EVENT_LOG_ENTRIES_MAX` entries are kept for
-//! that reason.
+//! Invariants: each read covers a bounded number of entries. Entries that were trimmed before they were read are
+//! counted as missed. An entry is kept while a webhook needs it, but only if it is among the last
+//! `EVENT_LOG_ENTRIES_MAX` entries.
 
 use meridian_replicator::{DeliveryProgress, LogEntry, OriginCursor};
 use meridian_types::limits::EVENT_LOG_ENTRIES_MAX;
@@ -329,7 +329,8 @@ mod tests {
         (1..=9).for_each(|number| drop(group.propose(put("a", number))));
         report(&mut group, "slow", Some(DeliveryProgress::starting(place(3))));
         report(&mut group, "fast", Some(DeliveryProgress::starting(place(8))));
-        report(&mut group, "fast", Some(DeliveryProgress::starting(place(7)))); // of an earlier leader
+        // A late report from an earlier leader must not move the progress back.
+        report(&mut group, "fast", Some(DeliveryProgress::starting(place(7))));
         assert_eq!(event_progress(&group.kv).unwrap()[0].1.through, place(8));
         trim_all(&mut group);
         assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(4));

@@ -1,4 +1,4 @@
-//! The layout of keys inside a group: one letter, then fields of fixed length, then at most one key or name.
+//! The layout of keys inside a raft group: one letter, then fields of fixed length, then at most one key or name.
 //!
 //! ```text
 //! o bucket(16) key 00 00                            object: the null version
@@ -34,15 +34,16 @@
 //! x                                                 catalog: how often users and groups have changed here
 //! L bucket(16) key 00 stamp(9)                      loan: the chunks of a version that is being renamed
 //! M bucket(16) key 00 stamp(9)                      the chunks of this version belong to another key
-//! N stamp(9) row                                    … and since when, by the row of M
+//! N stamp(9) row                                    index of the M rows by the time of the move
 //! A stamp(9) partition(2)                           whether the chunks of a loan were taken
 //! R datacenter(1) timestamp(8)                      the old names of the object that was written with this stamp
 //! B bucket(16)                                      usage: what the bucket stores here
 //! C                                                 the row up to which usage is counted
 //! ```
 //!
-//! Numbers are big-endian, so that rows sort like their fields. A key contains no NUL, so a NUL ends it and rows sort
-//! like the keys do bytewise; this allows LIST to seek. Invariant: only this file builds and parses row keys.
+//! Numbers are big-endian, so that rows sort by their fields. An object key contains no NUL, so a NUL can terminate it.
+//! Rows then sort in the byte order of their object keys, which allows LIST to seek. Invariant: only this file builds
+//! and parses row keys.
 
 use meridian_types::{
     BucketId, BucketName, DatacenterId, Incarnation, ObjectKey, PartitionId, RequestId, Sequence, Stamp, Timestamp,
@@ -121,7 +122,8 @@ pub(crate) fn object_version(bucket: BucketId, key: &ObjectKey, stamp: Stamp) ->
     join(b'o', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END, SLOT_VERSION], &stamp.to_inverted_bytes()])
 }
 
-/// The row key of a version. A separately stored tombstone is under `tombstone` of this key instead.
+/// The row key of a version. If its tombstone is stored separately, `tombstone` converts this key to the tombstone's
+/// key.
 pub(crate) fn object_row(bucket: BucketId, key: &ObjectKey, version: VersionId) -> Vec<u8> {
     match version {
         VersionId::Null => object_null(bucket, key),
@@ -315,7 +317,7 @@ pub(crate) fn parse_reclaim(row: &[u8]) -> Option<(Stamp, BucketId, ObjectKey)> 
     Some((Stamp::from_bytes(*stamp).ok()?, BucketId(*bucket), key))
 }
 
-/// The loan of a version.
+/// The key of a loan, which exists while a version is being renamed (see `moves`).
 pub(crate) fn loan(bucket: BucketId, key: &ObjectKey, version: Stamp) -> Vec<u8> {
     join(b'L', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], &version.to_bytes()])
 }

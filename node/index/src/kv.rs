@@ -157,7 +157,7 @@ impl<'w, 'v, 'f> Merging<'w, 'v, 'f> {
         }
     }
 
-    /// How the base continues after `key`, according to the visitor.
+    /// The next step of the base's scan after `key`. It follows the visitor's last seek or stop.
     fn step_after(&self, key: &[u8]) -> Step {
         match &self.target {
             _ if self.stopped => Step::Stop,
@@ -171,7 +171,8 @@ impl<'w, 'v, 'f> Merging<'w, 'v, 'f> {
     fn base_at(&mut self, key: &[u8], value: &[u8]) -> Step {
         let step = self.step_after(key);
         if step != Step::Next {
-            return step; // a seek from an overlay key went past the base's next one
+            // The visitor has stopped, or has requested a seek beyond this row of the base.
+            return step;
         }
         let direction = self.direction;
         while let Some((own_key, written)) = self.own.next_if(|(own_key, _)| !direction.is_ahead(own_key, key)) {
@@ -187,7 +188,7 @@ impl<'w, 'v, 'f> Merging<'w, 'v, 'f> {
         self.step_after(key)
     }
 
-    /// The base has no more keys.
+    /// Visits the overlay's remaining writes after the base has no more keys.
     fn finish(mut self) {
         while !self.stopped {
             let Some((key, written)) = self.own.next() else { return };
@@ -272,7 +273,8 @@ impl KvRead for MemoryKv {
     }
 
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: &mut Visit<'_>) -> Result<(), KvError> {
-        let mut from: Option<Vec<u8>> = None; // inclusive after a seek
+        // The target of the last seek. Unlike `end`, this bound is inclusive.
+        let mut from: Option<Vec<u8>> = None;
         loop {
             let high = from.as_deref().map_or(Bound::Excluded(end), Bound::Included);
             if from.as_deref().map_or(start >= end, |from| start > from) {

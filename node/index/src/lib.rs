@@ -1,12 +1,13 @@
 //! The object index of a partition and the catalog as state machines over a small ordered key-value trait.
 //!
-//! A raft group passes each committed command to [`IndexMachine`], which returns a response and writes through an
-//! overlay; the shell commits those writes as one atomic batch. Gateways and the replication driver read through the
-//! functions of [`queries`]. Pure: no I/O, no clock, no randomness; the same code runs in a node and in simulation.
+//! A raft group passes each committed command to [`IndexMachine`], which returns a response and collects its writes in
+//! an overlay. The caller commits those writes as one atomic batch. Gateways and the replication driver read through
+//! the functions of [`queries`]. The crate uses no I/O, clock or randomness, so the same code runs in a node and in
+//! simulation.
 //!
-//! Invariants: `apply` depends only on the view and the command; the replication-log entry, the superseded row and the
-//! cursor are in the same write set as the change they belong to; all datacenters that applied the same entries, in any
-//! interleaving of origins, show the same objects.
+//! Invariants: `apply` depends only on the view and the command. A change is written atomically with its replication
+//! log entry, the row that it supersedes and the replication cursor. Datacenters that applied the same entries show the
+//! same objects, however the logs of the origins were interleaved.
 
 mod apply;
 mod attributes;

@@ -1,9 +1,9 @@
 //! LIST of one partition: the visible objects of a bucket in the order of their keys' bytes, with keys rolled up at a
 //! delimiter. The gateway merges the pages of all partitions.
 //!
-//! An item is an entry or a common prefix; both kinds are sorted together, and `after` names an item. An `after`
-//! inside a common prefix skips that prefix, because the prefix sorts below `after`, like everything that was rolled up
-//! into it.
+//! An item is an object entry or a common prefix. Both kinds are sorted together, and a page starts after the item
+//! `after`. If `after` lies inside a common prefix, that prefix sorts below it, so the prefix and all its keys are
+//! skipped.
 //!
 //! Only the fields that a listing returns are decoded from a row (`listed`).
 //!
@@ -92,7 +92,8 @@ fn list_versioned<P: Plant>(
     listing: &mut Listing<'_, P>,
 ) -> Result<(), IndexError> {
     let bucket = listing.bucket;
-    let mut pending: Option<(ObjectKey, Current)> = None; // a null version; a newer version may follow
+    // A null version that is not listed yet, because a newer version of its key may follow.
+    let mut pending: Option<(ObjectKey, Current)> = None;
     scan(kv, start, end, |row, value| {
         let (key, is_null) = keys::parse_object(row).ok_or_else(|| IndexError::key(row))?;
         let mut rival = None; // the null version of this key
@@ -101,7 +102,8 @@ fn list_versioned<P: Plant>(
             Some((pending_key, version)) => match listing.take(pending_key.as_str(), version)? {
                 Step::Seek(target) if target.as_slice() <= row => {}
                 Step::Next => {}
-                step => return Ok(step), // stopped, or this row is under the common prefix just listed
+                // The page is full, or this row is under the common prefix that was just listed.
+                step => return Ok(step),
             },
             None => {}
         }
@@ -118,7 +120,8 @@ fn list_versioned<P: Plant>(
         let rival = rival.filter(|rival| !rival.is_tombstone() && rival.place > version.place);
         let current = rival.unwrap_or(version);
         Ok(match listing.take(key, current)? {
-            Step::Next => Step::Seek(keys::objects_after(bucket, key)), // older versions
+            // Skip the older versions of this key.
+            Step::Next => Step::Seek(keys::objects_after(bucket, key)),
             step => step,
         })
     })?;

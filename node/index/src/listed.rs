@@ -1,4 +1,4 @@
-//! The part of an object's row that listings return, decoded without the rest.
+//! Decodes only those fields of an object's row that listings return.
 //!
 //! A page of a thousand keys reads more than a thousand rows, and decoding them completely is most of its cost. This
 //! module therefore mirrors the durable form of `ObjectVersion` up to the last field that a listing returns: unused
@@ -41,8 +41,8 @@ pub struct ListedObject {
 }
 
 impl ListedObject {
-    /// As `ObjectVersion::is_imported`: only for an imported object does the modification time differ from the time it
-    /// was stored.
+    /// Whether the object was imported; see `ObjectVersion::is_imported`. Only an imported object has a modification
+    /// time that differs from its stamp.
     pub fn is_imported(&self) -> bool {
         self.modified_ms != self.stamp.timestamp.unix_ms()
     }
@@ -56,7 +56,7 @@ pub struct ListedChecksum {
     pub composite: bool,
 }
 
-/// The start of a row.
+/// The leading fields of an `ObjectVersion` row.
 #[derive(Deserialize)]
 pub(crate) struct ListedVersion<'r> {
     pub(crate) stamp: Stamp,

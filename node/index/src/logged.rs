@@ -1,8 +1,8 @@
-//! Finds the right content of one row in the kept logs. The logs decide when the rows of two
-//! datacenters do not show which one is right.
+//! Reconstructs the correct content of one row from the retained replication logs. This is needed when two datacenters
+//! disagree about a row and the rows alone do not show which one is right.
 //!
-//! A log is chained by hashes, and every datacenter has the same entries, so an entry is as reliable as the row that it
-//! wrote. Entries that every member has applied are trimmed after a while; then there is no evidence.
+//! A log is chained by hashes, and every datacenter has the same entries, so the entries can be trusted. Entries that
+//! every datacenter has applied are trimmed after a while. Their rows can then no longer be reconstructed.
 //!
 //! Invariants: a row is only confirmed if the logs of all datacenters reach back to its write, because a later delete
 //! would otherwise be missed; the number of entries that are read is limited.
@@ -94,9 +94,9 @@ fn origins(kv: &dyn KvRead, own: DatacenterId) -> Result<BTreeSet<DatacenterId>,
     Ok(queries::cursors(kv)?.into_iter().map(|cursor| cursor.position.origin).chain([own]).collect())
 }
 
-/// The newest change of the row that a version is in, as far as the logs are kept: the version itself, or a later one.
-/// Changes that not every member has are kept, unless a member is unreachable for a long time. `None`: too many entries
-/// would be read.
+/// The newest change of a version's row in the retained logs: the version itself, or a later one. The logs retain every
+/// change that some datacenter still needs, unless that datacenter is unreachable for a long time. Returns `None` if
+/// the search would read too many entries.
 pub(crate) fn newest_kept(
     kv: &dyn KvRead,
     own: DatacenterId,
@@ -177,7 +177,7 @@ pub(crate) fn log_above(
             None => first.sequence.next(),
         },
     };
-    // Entries at `low` and before are stamped at or below the time, and none at `high` or after it.
+    // Binary search. Entries up to `low` are stamped at or below `time`; entries from `high` on are stamped above it.
     let (mut low, mut high) = (first.sequence.0, last.0);
     while low + 1 < high {
         let middle = low + (high - low) / 2;
@@ -290,6 +290,6 @@ mod tests {
         group.propose(delete("a"));
         let deleted = says(&group, &stored(&written), &Stored::Nothing).unwrap();
         assert_eq!(deleted.kind, VersionKind::Tombstone);
-        assert_eq!(says(&Group::new(1), &stored(&changed), &stored(&written)), None, "its log is empty");
+        assert_eq!(says(&Group::new(1), &stored(&changed), &stored(&written)), None, "confirmed by an empty log");
     }
 }

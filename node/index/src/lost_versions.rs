@@ -20,8 +20,8 @@ use crate::queries::{collect, decode, scan};
 use crate::reclaim::{ReclaimName, Reclaimable};
 use crate::rows::{ObjectVersion, Original, ReclaimRow, VersionId, VersionKind};
 
-/// The datacenter in the stamps of rows that replace lost versions: these stamps are above the lost write, and below
-/// every write with a later timestamp. No datacenter gets this id.
+/// The reserved datacenter id in the stamps of rows that replace lost versions. It is the greatest id, so such a stamp
+/// is above the lost write and below every write with a later timestamp.
 pub const FALL_BACK_DATACENTER: u8 = DatacenterId::MAX;
 
 /// Most superseded versions of a key that are examined for a fall-back.
@@ -33,8 +33,7 @@ pub struct LostVersion {
     pub bucket: BucketId,
     pub key: ObjectKey,
     pub version: ObjectVersion,
-    /// The row of the reclaim queue that the key falls back to; `None`: the key, or a version with its own id, is
-    /// deleted.
+    /// The row of the reclaim queue that replaces the lost version. With `None`, the lost version is deleted instead.
     pub falls_back_to: Option<Reclaimable>,
 }
 
@@ -123,8 +122,8 @@ fn stamp_of(row: &Reclaimable) -> Option<Stamp> {
     }
 }
 
-/// The null versions of a key that the one with this stamp has superseded, directly or not, as far as the reclaim queue
-/// still has them.
+/// The null versions of a key that were superseded, directly or indirectly, by the version stamped `superseding`.
+/// Returns only those that are still in the reclaim queue.
 pub(crate) fn superseded_by(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -150,8 +149,8 @@ pub(crate) fn superseded_by(
     Ok(found)
 }
 
-/// The row that replaces a null version whose bytes were lost. Its stamp is directly above that of the lost write, so
-/// that every later write, known here or not, wins against it, and none counts as concurrent with it.
+/// The row that replaces a null version whose bytes were lost. Its stamp is directly above that of the lost write. So
+/// every later write wins against it without a conflict, even a write that has not arrived here yet.
 pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>) -> ObjectVersion {
     let kind = returned.map_or(VersionKind::Tombstone, |returned| returned.kind.clone());
     let original = returned.filter(|returned| returned.kind.is_visible()).map(|returned| {
@@ -159,7 +158,8 @@ pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>
         Box::new(Original { modified_ms: Some(returned.modified_ms()), version_id })
     });
     let above = DatacenterId::new(FALL_BACK_DATACENTER).expect("it is in range");
-    // The bytes of a row that was a fall-back already may be lost too.
+    // The lost row may itself be a fall-back. It then has the greatest datacenter id already, so the timestamp must
+    // increase.
     let is_second = lost.stamp.datacenter == above;
     let timestamp = if is_second { lost.stamp.timestamp.next() } else { lost.stamp.timestamp };
     ObjectVersion {
@@ -222,7 +222,7 @@ mod tests {
         c.pull(&b);
         assert_eq!((etag(&c, "k"), etag(&c, "new")), (numbered(1), None));
         assert_eq!(b.row("k"), c.row("k"));
-        assert!(b.row("k").unwrap().modified_ms() <= modified_ms, "it was not modified again");
+        assert!(b.row("k").unwrap().modified_ms() <= modified_ms, "the fall-back advanced the modification time");
         // forgotten-leaves-last: the bytes that are in use again are not deleted.
         for group in [&b, &c] {
             let queued = group.rows_of(b'q');
@@ -235,7 +235,7 @@ mod tests {
             };
             assert!(!queued.iter().any(|(_, value)| is_returned(value)));
         }
-        assert!(fall_backs(&mut b, &[2, 3, 4]).is_empty(), "nothing is left to do");
+        assert!(fall_backs(&mut b, &[2, 3, 4]).is_empty(), "a second search found lost versions");
     }
 
     #[test]

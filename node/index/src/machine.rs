@@ -1,7 +1,7 @@
 //! The state machine trait of a raft group, and its implementation for the object index and the catalog.
 //!
-//! Shells provide raft, the disk and the clock. Invariants: equal views and equal commands give equal writes and equal
-//! responses on every node; invalid input gives a response, and an error means damage and stops the group.
+//! The caller provides raft, the disk and the clock. Invariants: the same view and command produce the same writes and
+//! response on every node. Invalid input produces a response, not an error. An error means damage and stops the group.
 
 use bytes::Bytes;
 use meridian_types::{DatacenterId, PartitionId, Plant, RecordError, Sound};
@@ -11,10 +11,10 @@ use crate::command::Command;
 use crate::error::IndexError;
 use crate::kv::{KvError, Overlay};
 
-/// How many requests' outcomes a partition remembers (retry-under-request-id). At 5,000 mutations a second in one
-/// partition this covers 13 s, which is longer than a proposal of unknown outcome is retried.
+/// How many request outcomes a partition remembers (retry-under-request-id). At 5,000 mutations a second in one
+/// partition this covers 13 s. Retries of a proposal with an unknown outcome end sooner.
 pub const REQUESTS_REMEMBERED_MAX: u64 = 65_536;
-/// How many completed uploads' outcomes a partition remembers (upload-has-one-datacenter).
+/// How many outcomes of completed uploads a partition remembers (upload-has-one-datacenter).
 pub const UPLOADS_REMEMBERED_MAX: u64 = 65_536;
 /// Most conflict rows in a partition; the oldest are removed first.
 pub const CONFLICTS_KEPT_MAX: u64 = 65_536;

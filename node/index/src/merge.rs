@@ -1,9 +1,9 @@
 //! Decides which of two rows wins. Every datacenter compares the same stamps, and therefore gets the same rows, in
 //! whatever order the logs arrive.
 //!
-//! This module reads and writes nothing; `apply` keeps the loser. Invariants: as joins of rows, `merge`, `merge_bucket`
-//! and `merge_user` are commutative, associative and idempotent (property tests); concurrency is determined by cursors,
-//! never by stamps (concurrency-without-clocks).
+//! This module reads and writes nothing; `apply` stores the losing row. Invariants: `merge`, `merge_bucket` and
+//! `merge_user` are commutative, associative and idempotent (property tests). Two writes are concurrent according to
+//! their log cursors, never according to their stamps (concurrency-without-clocks).
 
 use meridian_replicator::{CursorVector, OriginCursor, Precedence, is_concurrent, precedence};
 use meridian_types::{Plant, Planted, Stamp};
@@ -12,7 +12,8 @@ use crate::catalog_rows::{BucketRow, SettingName, StoredBucket};
 use crate::rows::{ObjectVersion, VersionKind};
 use crate::user_rows::{GroupRow, UserRow, join};
 
-/// The result of merging two rows with the same key. `concurrent`: the winner's origin did not know the loser.
+/// The result of merging two rows with the same key. `concurrent` is true if the winner's datacenter had not seen the
+/// losing write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Merge {
     Incoming {
@@ -31,9 +32,9 @@ pub enum Merge {
 /// same stamp are one write, whose annotations are joined. Two deletes never count as a conflict, because nothing was
 /// lost.
 ///
-/// A write or a delete wins over an imported row whatever their stamps are (import-yields): the import can't know what
-/// clients do in other datacenters at the same time. That is not a conflict either, because the source still has the
-/// imported version. Two datacenters may also import the same version.
+/// A client's write or delete always wins over an imported row, regardless of stamps (import-yields), because the
+/// import can't see concurrent writes in other datacenters. Losing an imported row is never a conflict: the import's
+/// source still has that version, and two datacenters may have imported the same one.
 pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &ObjectVersion) -> Merge {
     let Some(existing) = existing else { return Merge::Incoming { concurrent: false } };
     let lost = |winner: &ObjectVersion, loser: &ObjectVersion| {
@@ -97,8 +98,8 @@ pub struct LostSetting {
 }
 
 /// Merges two rows of one bucket name (bucket-id-from-name). The row with more completed deletions wins. With equal
-/// counts, an active bucket wins over the deletion before it. Concurrent creates with equal counts are one bucket: its
-/// owner is the first creator, and each setting has the value with the greatest stamp.
+/// counts, an active bucket wins over the deletion before it. Concurrent creates with equal counts become one bucket.
+/// Its owner is the first creator, and each setting has the value with the greatest stamp.
 pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) -> BucketMerge {
     let whole = |stored: &StoredBucket| BucketMerge { merged: stored.clone(), lost: None, lost_settings: Vec::new() };
     let Some(existing) = existing else { return whole(incoming) };

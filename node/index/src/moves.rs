@@ -65,8 +65,8 @@ pub struct DecisionRow {
     pub taken: Option<Stamp>,
 }
 
-/// How long a decision is kept after the horizon has passed it. The partition of the old key may be without a majority
-/// for this long.
+/// How long a decision is kept after the horizon (see `reclaim::horizon`) has passed it. A loan can still be ended if
+/// the old key's partition was unavailable for this long.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
 row!(LoanRow, LoanRow, 1);
@@ -87,7 +87,7 @@ pub enum LoanDecision {
     Taken(Stamp),
     /// The old key keeps them: they can't be taken any more.
     NotTaken,
-    /// The loan is older than all decisions that are kept. It stays, and no byte is deleted.
+    /// The loan is so old that its decision is no longer kept. The loan stays open, and none of its bytes are deleted.
     Forgotten,
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn is_moved(kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey, versi
 
 /// Whether a partition has any loan or mark.
 pub(crate) fn has_moves(kv: &dyn KvRead) -> Result<bool, IndexError> {
-    // Marks follow the loans directly.
+    // In key order, the marks (`M`) directly follow the loans (`L`), so one scan covers both.
     Ok(!collect(kv, keys::LOANS, &keys::successor(keys::MOVED.to_vec()), 1, |_, _| Ok(Some(())))?.is_empty())
 }
 
@@ -187,7 +187,8 @@ impl OldMoves {
     /// `IndexError` when the store fails or a row is damaged.
     pub(crate) fn read(kv: &dyn KvRead, settled: Timestamp) -> Result<Self, IndexError> {
         let horizon = horizon(kv)?;
-        // The old version may still be in the reclaim queue. Once `settled` has passed it, it can't arrive again.
+        // A mark must stay while its old version is in the reclaim queue. That version can't arrive again once
+        // `settled` has passed it.
         let mut marks_through = horizon.min(settled);
         scan(kv, keys::RECLAIM, &keys::reclaim_behind(marks_through), |row, _| {
             let (superseding, ..) = keys::parse_reclaim(row).ok_or_else(|| IndexError::key(row))?;

@@ -9,12 +9,13 @@
 //! (`Command::ForgetRenames`). An object that is renamed again inherits the list, because the entry of the intermediate
 //! name may be lost too.
 //!
-//! The others may also have the removal of the old name without the new one. When the lost datacenter is forgotten,
-//! each removed name that no open rename lists is restored (`Operation::restore_old_name`).
+//! The opposite can also happen: the surviving datacenters have the removal of the old name, but not the new name. When
+//! the lost datacenter is forgotten (`dc forget`), each removed name that no open rename lists is restored
+//! (`Operation::restore_old_name`).
 //!
-//! Invariants (`one-owner-after-a-move`, docs/rules.md): only the datacenter that wrote a version renames it, and only
-//! in the incarnation in which it wrote it, so no version is renamed twice; a row is dropped only when every member has
-//! the removal of each old name; bytes of a lost log are not deleted while a `RenameRow` of that log is left.
+//! Invariants (`one-owner-after-a-move`, docs/rules.md): a version is renamed only by the datacenter and log
+//! incarnation that wrote it, so it is never renamed twice. A `RenameRow` is dropped only when every datacenter has
+//! removed each old name. The bytes of a lost log are not deleted while that log still has a `RenameRow`.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Sound, Stamp, Timestamp};
@@ -88,8 +89,8 @@ pub fn old_names_planted(
     version: &ObjectVersion,
 ) -> Result<Option<Vec<OldName>>, IndexError> {
     let Some(body) = version.body().filter(|_| version.version == VersionId::Null) else { return Ok(None) };
-    // Only the datacenter that owns the bytes deletes them, so only it can know that they have one owner. An earlier
-    // incarnation may have renamed the version already, in entries of which only some are left.
+    // Only the datacenter that owns the bytes deletes them, so only that datacenter can ensure that a single key owns
+    // them. An earlier incarnation may have renamed the version already, and some entries of that rename may be lost.
     let is_own = version.stamp.datacenter == own && version.origin.incarnation == state(kv)?.incarnation;
     if !is_own || body.chunks.iter().any(|chunk| chunk.fid.volume.datacenter() != own) {
         return Ok(None);

@@ -96,7 +96,7 @@ pub(crate) fn null_version(
     stored_version(kv, &keys::object_null(bucket, key))
 }
 
-/// The version that belongs to an object's row. A tombstone is stored in that row or in its separate location.
+/// Reads the version with this row key. A tombstone may be stored under that key or under its separate tombstone key.
 fn stored_version(kv: &dyn KvRead, row: &[u8]) -> Result<Option<ObjectVersion>, IndexError> {
     match read(kv, row)? {
         Some(version) => Ok(Some(version)),
@@ -104,7 +104,7 @@ fn stored_version(kv: &dyn KvRead, row: &[u8]) -> Result<Option<ObjectVersion>, 
     }
 }
 
-/// Like `stored_version`, with the row where the version is.
+/// Like `stored_version`, but also returns the key under which the version is stored.
 pub(crate) fn place_and_version(
     kv: &dyn KvRead,
     mut row: Vec<u8>,
@@ -166,8 +166,8 @@ pub(crate) fn newest_version_without(
     Ok(newest.into_iter().next())
 }
 
-/// Chooses the current version between the null version and the newest other version: the greater place wins. A
-/// tombstone only hides the null version, so any other version wins.
+/// Chooses the current version: the null version or the newest other version, whichever has the greater `place`. If the
+/// null version is a tombstone, the other version always wins.
 pub(crate) fn current<V: Borrow<ObjectVersion>>(null: Option<V>, newest: Option<V>) -> Option<V> {
     match (null, newest) {
         (Some(null), Some(newest)) => {
@@ -204,8 +204,8 @@ pub fn imported_version(
     Ok(imported_row(kv, bucket, key, id)?.filter(|row| row.kind != VersionKind::Tombstone))
 }
 
-/// `imported_version`, or the tombstone of one that was removed during its import. Any client can request such an id,
-/// and the search reads all versions of the key. So it is skipped in buckets that have no imported ids.
+/// Like `imported_version`, but also finds the tombstone of a version that was removed during its import. The search
+/// reads all versions of the key, and any client can trigger it. So it is skipped in buckets that have no imported ids.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -243,7 +243,7 @@ pub fn imported_at(
     key: &ObjectKey,
     modified_ms: u64,
 ) -> Result<Vec<ObjectVersion>, IndexError> {
-    // The newest first: the greatest place is at the start.
+    // Versions are stored newest first, so the range starts at the greatest place.
     let start = keys::object_version(bucket, key, imported_place(modified_ms, u16::MAX));
     let end = keys::object_version(bucket, key, imported_place(modified_ms, 0));
     let mut found = collect(kv, &start, &end, usize::MAX, |row, value| decode(row, value).map(Some))?;
@@ -426,7 +426,8 @@ pub fn user(kv: &dyn KvRead, name: &str) -> Result<Option<UserRow>, IndexError> 
 /// `IndexError` when the store fails or a row is damaged.
 pub fn user_by_access_key(kv: &dyn KvRead, access_key: &str) -> Result<Option<UserRow>, IndexError> {
     if access_key.contains('\0') {
-        return Ok(None); // it would match the rows of another key
+        // NUL ends the access key in a row key, so this text could match the rows of another access key.
+        return Ok(None);
     }
     let start = keys::access_keys(access_key);
     let names = collect(kv, &start, &keys::successor(start.clone()), usize::MAX, |row, _| {
@@ -593,14 +594,14 @@ pub fn log_entries(
 }
 
 /// The stamp of the entry at a position of an origin's log; `None` when this log has no entry there. A log always keeps
-/// its last entry, and its stamps ascend: at a cursor it is the greatest stamp that was applied.
+/// its last entry, and its stamps ascend. So the stamp at a cursor is the greatest one that was applied.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
 pub fn entry_stamp_at(kv: &dyn KvRead, origin: DatacenterId, at: OriginCursor) -> Result<Option<Stamp>, IndexError> {
     let row = keys::log(origin, at.incarnation, at.sequence);
     let Some(value) = kv.get(&row)? else {
-        // After a copy, the entry at the cursor is not here.
+        // After a full copy, the entry at the cursor is not stored. The record of the last trimmed entry has its time.
         let last = trimmed(kv, origin)?.filter(|last| OriginCursor::from(last.position) == at);
         return Ok(last.map(|last| Stamp::new(last.applied_through, origin)));
     };
@@ -685,7 +686,8 @@ pub(crate) fn unreleased(row: &StableRow, origin: DatacenterId) -> (Vec<u8>, Vec
 /// `IndexError` when the store fails or a row is damaged.
 pub fn is_stable_due(kv: &dyn KvRead, own: DatacenterId, times: StableTimes) -> Result<bool, IndexError> {
     if copy_row(kv)?.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
-        return Ok(false); // it releases nothing
+        // `Command::Stable` releases nothing while a full copy is receiving rows.
+        return Ok(false);
     }
     let (row, state) = (stable_row(kv)?, state(kv)?);
     for origin in state.cursors.iter().map(|(origin, _)| origin).chain([own]) {

@@ -1,8 +1,8 @@
 //! Queries for the data that a partition may remove: superseded rows with their chunks, and log entries that every
 //! member has.
 //!
-//! A datacenter deletes the needles of the rows that `reclaimable_after` returns, as far as it owns them, and then
-//! drops the rows with `Command::Reclaimed`.
+//! A datacenter deletes its own needles of the rows that `reclaimable_after` returns. It then drops the rows with
+//! `Command::Reclaimed`.
 //!
 //! Invariants: a row is reclaimable once every member has the bytes of its successor (reclaim-after-all-members); a
 //! chunk that the row's successor still refers to is not among the chunks to delete.
@@ -95,9 +95,9 @@ impl Reclaimable {
     }
 }
 
-/// Up to `limit` reclaimable rows of the reclaim queue, in the order of the stamps that superseded them: every member
-/// has the bytes of their successors (reclaim-after-all-members), because the committed stable-data has passed those
-/// stamps.
+/// Up to `limit` reclaimable rows, ordered by the stamps of their successors. A row is reclaimable once the committed
+/// stable-data time has passed that stamp, because every member then has the successor's bytes
+/// (reclaim-after-all-members).
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -171,7 +171,7 @@ fn superseded(
 /// Finds the needles of reclaimable rows that are still in use, in one view of a partition.
 pub struct LiveChunks<'v> {
     kv: &'v dyn KvRead,
-    /// Without renames, each row costs two fewer scans.
+    /// Whether the partition has any renames. If it has none, two scans per row are skipped.
     has_moves: bool,
 }
 
@@ -223,7 +223,8 @@ fn chunks_under_key(kv: &dyn KvRead, found: &Reclaimable) -> Result<Vec<ChunkRef
         ReclaimRow::Part { upload, number, .. } => {
             let row: Option<Part> = read(kv, &keys::part(found.bucket, &found.key, *upload, *number))?;
             chunks.extend(row.iter().flat_map(|part| &part.chunks));
-            // The upload may have been completed since, with the second attempt. Large objects have many chunks.
+            // A second attempt of this part may have become part of the completed object. A large object has many
+            // chunks, so collect only those in the same volumes as this part.
             let is_near = |chunk: &&ChunkRef| found.chunks().iter().any(|own| own.fid.volume == chunk.fid.volume);
             let mut add = |object: ObjectVersion| {
                 chunks.extend(object.body().into_iter().flat_map(|body| &body.chunks).filter(is_near));

@@ -105,8 +105,8 @@ pub enum VersionMode {
     Versioned,
     /// Like `Null`, but a delete replaces the null version with a marker (a bucket whose versioning is suspended).
     Suspended,
-    /// An imported version, which gets this place among the versions of its key instead of a place derived from its
-    /// stamp.
+    /// An imported version. The stamp is its place (sort position) among the versions of its key. Other versions use
+    /// their write stamp as their place.
     At(Stamp),
 }
 
@@ -121,8 +121,8 @@ impl VersionMode {
     }
 }
 
-/// A version's id; that of a versioned write derives from its stamp, so that concurrent writes are both kept and have
-/// one order.
+/// A version's id. A versioned write uses its stamp as the id, so concurrent writes are both kept, in the same order
+/// everywhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum VersionId {
     Null,
@@ -146,7 +146,7 @@ impl VersionId {
 
 /// An invalid version id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no version id")]
+#[error("not a valid version id")]
 pub struct VersionIdError;
 
 /// `null`, or 18 hex digits that are opaque to clients.
@@ -223,8 +223,8 @@ impl Original {
     }
 }
 
-/// One version of one key: a row of the object index. `stamp` is that of the write or of the removal; `version`
-/// determines the row's key, which a removal keeps.
+/// One version of one key: a row of the object index. `stamp` is the stamp of the write or of the removal. `version`
+/// determines the row's key, and does not change when the version is removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectVersion {
     pub stamp: Stamp,
@@ -254,8 +254,8 @@ impl ObjectVersion {
     }
 
     /// Whether an import wrote or removed this version, and no client has changed it since (import-yields). A tombstone
-    /// counts only if the import withdrew the version; any other tombstone is a client's delete. A fall-back never
-    /// counts, because it stands for a write.
+    /// counts only if the import withdrew the version; any other tombstone is a client's delete. A row that replaces a
+    /// lost version (see `lost_versions`) never counts, because it stands for a write.
     pub fn is_imported(&self) -> bool {
         let is_fall_back = self.stamp.datacenter.get() == FALL_BACK_DATACENTER;
         let original = self.original.as_ref().filter(|_| !is_fall_back);
@@ -300,9 +300,9 @@ const RANK_BITS: u32 = 14;
 const PLACED_MS_MAX: u64 = (1 << 42) - 1;
 const IMPORTED_PLACES_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) << RANK_BITS);
 
-/// The place of a version that was last modified at `modified_ms` since 1970; `rank` orders those of one key with the
-/// same time, beginning at 1 with the oldest. The place is deterministic, so a version is imported once however often
-/// the import is retried.
+/// The place of an imported version that was last modified at `modified_ms` since 1970. `rank` orders the versions of
+/// one key that have the same time; the oldest has rank 1. The place is deterministic, so a retried import does not
+/// create a second version.
 ///
 /// All places are below the stamps of August 2024, when no cluster existed: they never collide with the stamp of a
 /// write.
@@ -456,10 +456,10 @@ pub struct BucketHome {
     pub datacenter: Option<DatacenterId>,
 }
 
-/// Why a partition refuses a bucket's mutations. `apply` refuses mutations and uploads while any attempt to delete or
-/// move the bucket holds its write freeze (freeze-bucket-everywhere), and in every datacenter except the home
-/// (home-takes-all-writes). In the catalog the row has the undecided attempts of this datacenter: an attempt that is
-/// not listed will never commit anything more.
+/// Why a partition refuses a bucket's mutations and uploads. `apply` refuses them while any attempt to delete or move
+/// the bucket holds a write freeze (freeze-bucket-everywhere). If the bucket has a home, `apply` also refuses them in
+/// every other datacenter (home-takes-all-writes). In the catalog, the row lists the undecided attempts of this
+/// datacenter. An attempt that is not listed there will never commit anything more.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteFreezeRow {
     /// In ascending order.
@@ -505,8 +505,8 @@ pub struct PartitionState {
     pub versioned_buckets: u32,
     /// Number of tombstones in rows.
     pub tombstones: u64,
-    /// The partition is being copied from another datacenter and is missing rows. With this flag, an apply does not
-    /// have to read the `CopyRow`. The flag is stored as the version of the record.
+    /// The partition is being copied from another datacenter and is missing rows. The flag saves each apply from
+    /// reading the `CopyRow`. It is not serialized as a field, but encoded in the record's version byte.
     #[serde(skip)]
     pub is_incomplete: bool,
 }

@@ -1,4 +1,5 @@
-//! Finds the objects whose data keys are sealed under a given version of the cluster key, so that it can be retired.
+//! Finds the objects whose data keys are sealed (encrypted) under a given version of the cluster key. That version can
+//! be retired only when no object needs it.
 //!
 //! No index maps a key version to its objects, so this reads every object of a partition. Retiring a key is rare.
 

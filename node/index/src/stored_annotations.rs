@@ -1,7 +1,7 @@
 //! The durable form of an object's annotations.
 //!
-//! The first two variants are those of an `Option`, so that rows without changed metadata have the same bytes as before
-//! metadata could be changed. The last variant is written from feature level 2 on.
+//! The first two variants are encoded like an `Option`. So a row whose user metadata was never changed keeps the
+//! encoding of older releases. The last variant is written from feature level 2 on.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

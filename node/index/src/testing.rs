@@ -1,5 +1,5 @@
-//! A partition over an ordered map, for the tests of this crate: it stamps proposals like a leader and serves batches
-//! like a source.
+//! An in-memory partition for the tests of this crate. It stamps proposals as a raft leader does, and serves log
+//! batches as a replication source does.
 
 use meridian_replicator::{Batch, Cursor, CursorVector, LogHead, OriginCursor};
 use meridian_types::{

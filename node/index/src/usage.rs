@@ -4,7 +4,8 @@
 //! wrote has no counts: `Command::CountUsage` counts its rows in steps, in the order of their keys, while clients
 //! write. A change of a row in the counted part updates the counts. Any other row is counted when the steps reach it.
 //!
-//! Invariant: the counts always equal the rows in the counted part (usage-equals-rows, `miscounted`).
+//! Invariant: the stored counts always match the rows in the counted part (usage-equals-rows). `miscounted` checks
+//! this.
 
 use std::collections::BTreeMap;
 
@@ -148,7 +149,7 @@ pub(crate) fn count_rows(
             let key: Option<ObjectKey> = keys::parse_object(row).and_then(|(key, _)| key.parse().ok());
             let key = key.ok_or_else(|| IndexError::key(row))?;
             if last_key.as_ref().is_none_or(|(of, last)| (*of, last) != (bucket, &key)) {
-                // The current object is counted together with the first possible row of its key.
+                // Count the current object once per key, at the position of the null version's row, which sorts first.
                 let current = if counts(&keys::object_null(bucket, &key)) { object(kv, bucket, &key)? } else { None };
                 current.iter().filter_map(ObjectVersion::body).for_each(|body| of_bucket.objects.add(body.size));
                 last_key = Some((bucket, key));

@@ -1,10 +1,10 @@
 //! The catalog's rows of users and groups.
 //!
-//! A user is a set of registers: the profile, each access key, each policy, each attachment, each membership. Every
-//! register has the stamp of its last change, and two rows merge register by register, so that keys created
-//! concurrently in two datacenters are both kept. The users, groups, roles and policies that an account creates with
-//! the IAM API are rows of the same form, distinguished by `MemberKind`; the key of such a row is its unique id, so
-//! that renaming it does not move the row.
+//! A user is a set of registers: the profile, and each access key, policy, attachment and membership. A register is a
+//! value with the stamp of its last change. Two rows merge register by register, so keys created concurrently in two
+//! datacenters are both kept. The users, groups, roles and policies that an account creates with the IAM API are rows
+//! of the same form, distinguished by `MemberKind`. Such a row is stored under its unique id, so renaming does not move
+//! it.
 //!
 //! Invariants: a row is never removed, because a merge could not distinguish a removed row from one that has not
 //! arrived yet; secrets are stored only as sealed by the gateway, and never appear in `Debug` output.
@@ -201,8 +201,8 @@ pub enum UserChange {
         arn: String,
         attached: bool,
     },
-    /// The same secret key, sealed under another version of the cluster key; refused if it is no longer `from`. From
-    /// feature level 2 on.
+    /// Replaces the sealed secret key with the same secret, sealed under another version of the cluster key. Refused if
+    /// the stored value is no longer `from`. Available from feature level 2 on.
     ResealAccessKey {
         access_key: String,
         from: Secret,

@@ -1,5 +1,5 @@
-//! LIST of all versions of one partition: by key in the order of its bytes, and within a key the newest first, with the
-//! null version ordered by its place. Delete markers are listed, removed versions are not.
+//! Lists all versions in one partition, ordered by key bytes and then newest first. The null version is sorted among
+//! the others by `ObjectVersion::place`. Delete markers are listed; removed versions are not.
 //!
 //! Invariants: at most one version of a key is its latest, and a read without a version id finds that one; a common
 //! prefix is listed for any version under it, and the scan then seeks past it.
@@ -89,8 +89,8 @@ struct Listing<'q> {
 }
 
 impl Listing<'_> {
-    /// The row at which the scan starts. If the page starts within a key, that is after the marker's version, and the
-    /// null version is read if it has not been listed yet.
+    /// The row at which the scan starts. If the page starts within a key, the scan starts after the marker's version.
+    /// That skips the row of the null version, so it is read here unless an earlier page has listed it.
     fn start(&mut self, kv: &dyn KvRead) -> Result<Option<Vec<u8>>, IndexError> {
         let Some((after, stamp)) = &self.query.after else { return Ok(None) };
         if let Some(prefix) = common_prefix(&self.query.prefix, self.delimiter, after) {
@@ -127,7 +127,8 @@ impl Listing<'_> {
             match self.list(&null_key, null)? {
                 Step::Seek(target) if target.as_slice() <= row => {}
                 Step::Next => {}
-                step => return Ok(step), // stopped, or this row is under the common prefix just listed
+                // The page is full, or this row is under the common prefix that was just listed.
+                step => return Ok(step),
             }
         }
         if version.kind == VersionKind::Tombstone {
@@ -154,7 +155,8 @@ impl Listing<'_> {
         }
         if let Some(prefix) = common_prefix(&self.query.prefix, self.delimiter, key) {
             self.page.common_prefixes.push(prefix.to_owned());
-            self.null = None; // of the same key, if any: it is under the prefix too
+            // A pending null version has the same key, so the prefix covers it too.
+            self.null = None;
             return Ok(Step::Seek(self.behind(prefix)));
         }
         let is_latest = self.latest.as_deref() != Some(key);

@@ -1,10 +1,10 @@
 //! The outcome of an attempt to delete a bucket or to move its home, according to the catalog of the datacenter that
 //! coordinated it (freeze-bucket-everywhere).
 //!
-//! The coordinator may have died, so a member checks the outcome before it lifts an abandoned write freeze. Invariants:
-//! an attempt raises the write freeze in the catalog first, and only once. It commits only while it holds that write
-//! freeze. So an attempt that no longer holds it will never commit, and the view that shows this also shows everything
-//! that the attempt has committed.
+//! A write freeze blocks a bucket's mutations during such an attempt. The coordinator may have died, so a datacenter
+//! checks the outcome before it lifts an abandoned freeze. Invariants: an attempt freezes the bucket in the catalog
+//! first, and only once. It commits only while it holds that freeze. So if a view of the catalog no longer shows the
+//! freeze, the view contains everything that the attempt will ever commit.
 
 use meridian_types::BucketId;
 

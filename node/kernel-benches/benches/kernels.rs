@@ -1,4 +1,4 @@
-//! The time that each kernel of the hot paths takes: `make bench-kernels`.
+//! Measures the time of each kernel (a CPU-bound routine on a hot path). Run it with `make bench-kernels`.
 
 #[path = "../../object/kernels/mod.rs"]
 mod kernels;

@@ -1,7 +1,8 @@
-//! Advances the closed timestamps of this node's partitions, so that idle partitions do not appear to lag.
+//! Advances the closed timestamps of this node's partitions, so that idle partitions do not appear to lag. A closed
+//! timestamp is a promise that no later mutation is stamped at or below it.
 //!
-//! All partitions are closed at the same timestamp and tick, so that one sync serves them all. Closing on demand
-//! (`Meta::close`), closing bytes (`volume`) and closing the volume registry (`control`) are done elsewhere.
+//! All partitions are closed in the same tick and at the same timestamp, so they share one disk sync. Other modules
+//! close timestamps on demand (`Meta::close`), for volume data (`volume`) and for the volume registry (`control`).
 //!
 //! Invariants: ticks are at least `closed_interval_ms` apart. After activity, the next tick comes within that interval.
 //! Without activity, it comes within `closed_interval_idle_ms`.
@@ -59,7 +60,7 @@ impl Closing {
                     tracing::debug!(%error, "a partition was not closed");
                 }
             }
-            Err(error) => tracing::debug!(%error, "no stamp to close the partitions at"),
+            Err(error) => tracing::debug!(%error, "could not get a timestamp for closing the partitions"),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Full copies of partitions from other datacenters, and the truncation of logs that some members still need
 //! (absence-is-merged, trim-the-released).
 //!
-//! Invariant: the rows of a part are merged by one committed command, which also records the progress of the copy.
+//! Invariant: each batch of copied rows is merged by one committed command, which also records the progress of the
+//! copy.
 
 use meridian_index::{Command, CopiedPart, CopyPhase, CopyReason, CopyRow, Response};
 use meridian_replicator::OriginCursor;

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 /// Why a partition did not perform a request.
 ///
-/// After `NotLeader`, `Unavailable`, `Busy`, `Clock`, `Skewed`, `NotHere` and `DiskFailed` nothing was or will be
-/// committed. After `Unknown` the outcome is unknown: the caller may only repeat the proposal with the same request id
+/// After `NotLeader`, `Unavailable`, `Busy`, `Clock`, `Skewed`, `NotHere` or `DiskFailed`, nothing was or will be
+/// committed. After `Unknown`, the caller may repeat the proposal only with the same request id
 /// (retry-under-request-id).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MetaError {

@@ -4,9 +4,9 @@
 //! datacenters, and closes timestamps. It does not interpret mutations (`index`), move bytes (`volume`), or connect to
 //! other datacenters (`replication`).
 //!
-//! Invariants: one proposer task per partition stamps and proposes, so stamp order is log order; nothing is stamped
-//! before this node serves as leader (stamps-only-rise); a proposal of unknown outcome is retried only under its
-//! request id (retry-under-request-id).
+//! Invariants: one proposer task per partition stamps and proposes, so stamp order is log order. Nothing is stamped
+//! before this node serves as leader (stamps-only-rise). A proposal whose outcome is unknown is retried only with the
+//! same request id (retry-under-request-id).
 
 mod closing;
 mod copying;

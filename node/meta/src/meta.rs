@@ -1,10 +1,11 @@
 //! `Meta`: all partitions, as seen from this node.
 //!
-//! It starts the groups with their tasks, and finds the partition of a call. `proposer` orders the stamps, `closing`
-//! closes timestamps, `replicas` starts and removes replicas when the plan of the groups changes.
+//! `Meta` starts the raft groups with their background tasks, and dispatches each call to its partition. `proposer`
+//! orders the stamps, and `closing` closes timestamps. `replicas` starts and removes replicas when the group plan (the
+//! assignment of groups to nodes) changes.
 //!
-//! Invariants: before `start` returns, the clock has observed the greatest stamp of every partition on this node; the
-//! background tasks end with `shutdown`, or with the last handle.
+//! Invariants: before `start` returns, the clock has observed the greatest stamp of every partition on this node. The
+//! background tasks end at `shutdown`, or when the last handle is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -123,7 +124,8 @@ impl Meta {
             let unavailable =
                 |error: RaftError| MetaError::Unavailable { partition, reason: format!("start: {error}") };
             let group = if host.has_replica(id).map_err(unavailable)? {
-                // Start it even if the plan moves it to another node: it is a member until the group removes it.
+                // Start the replica even if the plan moves it elsewhere. This node is a member until the group removes
+                // it.
                 host.join_group(id, machine, members.clone()).await.map_err(unavailable)?
             } else if host.founds_groups() && members.holds(host.node()) {
                 host.start_group(id, machine, members.clone()).await.map_err(unavailable)?
@@ -213,7 +215,7 @@ impl Meta {
         seen: Timestamp,
     ) -> Result<Outcome, MetaError> {
         self.inner.requests.fetch_add(1, Ordering::Relaxed);
-        // Boxed, because the futures that contain it are large already.
+        // Boxed, so that this future does not further enlarge the callers' futures.
         self.slot(partition)?.propose(request, operation, seen).boxed().await
     }
 
@@ -458,7 +460,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Requests an early closing, so that W_data advances. Call it after writing bytes that no mutation refers to yet.
+    /// Requests an early closing, so that the data watermark (W_data) advances. Call it after writing bytes that no
+    /// mutation refers to yet.
     pub fn close_soon(&self) {
         self.inner.activity.notify_one();
     }

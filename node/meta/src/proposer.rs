@@ -1,13 +1,13 @@
 //! The only task of a partition that stamps and proposes.
 //!
-//! It takes waiting proposals in order, stamps them, puts as many as are waiting into one raft entry, keeps several
-//! entries in flight, and returns its own outcome to each proposal. It does not retry a proposal that may have been
-//! committed: the caller does, under the same request id (retry-under-request-id).
+//! The task stamps the waiting proposals in order and batches them into raft entries. It keeps several entries in
+//! flight, and returns each proposal's outcome to its caller. It does not retry a proposal that may have been
+//! committed. The caller does that, with the same request id (retry-under-request-id).
 //!
-//! Invariants: stamps are taken in the order of `Group::propose` calls, which is the order of the log; chunk stamps are
-//! observed before a mutation is stamped (closed-before-watermark), remote stamps before their batch is proposed
-//! (stamps-only-rise); nothing is stamped while `Leadership::serving` is false, or after an election before the clock
-//! has observed the partition's greatest stamp (stamps-only-rise).
+//! Invariants: stamps are taken in the order of `Group::propose` calls, which is the order of the log. The clock
+//! observes chunk stamps before their mutation is stamped (closed-before-watermark), and remote stamps before their
+//! batch is proposed (stamps-only-rise). Nothing is stamped while `Leadership::serving` is false. After an election,
+//! nothing is stamped until the clock has observed the partition's greatest stamp (stamps-only-rise).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub(crate) struct Ticket {
 pub(crate) enum EntryCommand {
     Remote(Batch),
     Close(Timestamp),
-    /// Needs no stamp: a write freeze, stable times.
+    /// A command that needs no stamp, such as a write freeze or stable times.
     Plain(Command),
 }
 
@@ -207,7 +207,8 @@ impl Proposer {
 
     async fn launch_local(&mut self, batch: Vec<Waiting>) -> Option<BoxFuture<'static, Landed>> {
         if let Some(seen) = batch.iter().map(|waiting| waiting.seen).max() {
-            self.clock.observe(seen); // closed-before-watermark: before the mutations are stamped
+            // A mutation must be stamped above its chunks (closed-before-watermark).
+            self.clock.observe(seen);
         }
         let (mut proposals, mut rest) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for Waiting { request, operation, seen, size, ticket } in batch {
@@ -270,7 +271,7 @@ impl Proposer {
                     self.clock.observe_remote(entry.stamp.timestamp).map_err(|error| self.clock_error(error))?;
                 }
             }
-            // Rows of another datacenter are checked like its log.
+            // Stamps of rows copied from another datacenter are checked and observed like those of its log entries.
             EntryCommand::Plain(Command::Adopt(part)) => {
                 self.clock.observe_remote(part.greatest()).map_err(|error| self.clock_error(error))?;
             }
@@ -279,8 +280,8 @@ impl Proposer {
         Ok(())
     }
 
-    /// stamps-only-rise: this node is the leader, has applied the first entry of its term, and its clock has observed
-    /// the partition's greatest stamp.
+    /// Checks that this node may stamp: it is the leader and has applied the first entry of its term. Once per term, it
+    /// also lets the clock observe the partition's greatest stamp (stamps-only-rise).
     fn check_serving(&mut self) -> Result<(), MetaError> {
         let Leadership { leader, term, serving } = *self.leadership.borrow();
         if !serving {

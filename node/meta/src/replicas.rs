@@ -5,8 +5,8 @@
 //! a change without this node. Then new calls go to the other nodes, the calls in progress finish, and the replica's
 //! rows are deleted.
 //!
-//! Invariants: only `Follower` starts and removes replicas after the start; failed steps are retried; a partition
-//! always has a slot.
+//! Invariants: after startup, only `Follower` starts and removes replicas. Failed steps are retried. Every partition
+//! always has a `Slot`, with or without a local replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -249,7 +249,8 @@ impl Follower {
             self.slots.replace(index, self.starter.remote(partition, members));
             let Replica { slot, mut proposer, following } = replica;
             drop(slot);
-            // The proposer ends with the last call that uses the old slot, and each call has a time limit.
+            // The proposer exits when the last call releases the old slot. Each call has a time limit, so this wait is
+            // bounded.
             if tokio::time::timeout(self.starter.wait * 2, &mut proposer).await.is_err() {
                 proposer.abort();
             }

@@ -1,9 +1,9 @@
 //! A partition as seen from this node: the queue of its proposer if this node is the leader, otherwise the route to the
 //! leader.
 //!
-//! Invariants: if another node is the leader, it stamps and proposes, under the caller's request id; the queue is
-//! bounded in proposals and in bytes, and refuses at once when it is full; a call without a response in time has an
-//! unknown outcome (retry-under-request-id).
+//! Invariants: only the leader stamps and proposes, and a forwarded proposal keeps the caller's request id. The queue
+//! is limited in proposals and in bytes, and refuses at once when it is full. A call that times out has an unknown
+//! outcome (retry-under-request-id).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -265,8 +265,8 @@ impl Slot {
         }
     }
 
-    /// Makes one request to the leader. A refused request was not proposed; one without a response may have been
-    /// (retry-under-request-id).
+    /// Sends one request to the leader. A refused request was not proposed. A request without a response may have been
+    /// proposed (retry-under-request-id).
     async fn forward(&self, request: &Request) -> Result<Reply, MetaError> {
         let partition = self.partition;
         let result = self.route.forward(encode_forwarded(request), FORWARD_DEADLINE.min(self.wait)).boxed().await;
@@ -281,7 +281,7 @@ impl Slot {
             .map_err(|reason| MetaError::Damaged { partition, reason })?;
         match &reply {
             Err(MetaError::NotLeader { leader, .. }) => self.route.refused_by_leader(*leader),
-            // This leader is about to be replaced.
+            // A leader with a failed disk is about to be replaced, so let the caller retry as after a leader change.
             Err(MetaError::DiskFailed { .. }) => {
                 self.route.refused_by_leader(None);
                 return Err(MetaError::NotLeader { partition, leader: None });
@@ -301,12 +301,14 @@ impl Slot {
         Ok(self.route.read_at_once())
     }
 
-    /// A linearizable view of the local replica, or at the leader.
+    /// A linearizable view, served by the local replica or by the leader.
     pub(crate) async fn read(&self) -> Result<ReadView, MetaError> {
         let partition = self.partition;
         let unavailable = |reason: &str| MetaError::Unavailable { partition, reason: reason.to_owned() };
-        self.check_disk()?; // before waiting for a group that has stopped
-        // Every node replicates the catalog, and callers continue with the local replica after the read.
+        // Fail at once: after a disk failure the group has stopped, and the read would wait in vain.
+        self.check_disk()?;
+        // The catalog is always read locally. Every node replicates it, and callers use the local replica after this
+        // read.
         let view = match partition.is_catalog() {
             true => self.route.read(self.wait).await,
             false => self.route.read_here_or_at_leader(self.wait).await,

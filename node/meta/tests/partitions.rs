@@ -1,4 +1,4 @@
-//! The guarantees of a partition over the real stack of one node.
+//! Tests the guarantees of a partition on one node, with real RocksDB, raft and clock.
 
 mod moving;
 mod stack;
@@ -64,7 +64,8 @@ async fn a_retry_with_the_same_request_id_is_applied_once() {
     let (first, second) = tokio::join!(propose(), propose());
     let first = stamp_of(first.unwrap());
     assert_eq!(stamp_of(second.unwrap()), first);
-    stack.put_stamped("k").await; // retry-under-request-id: the retry of the old value must not overwrite this one
+    // The retry below must not overwrite this newer write (retry-under-request-id).
+    stack.put_stamped("k").await;
     assert_eq!(stamp_of(propose().await.unwrap()), first);
     assert_eq!(stack.log().len(), 2);
     let view = stack.meta.read(PARTITION).await.unwrap();
@@ -162,7 +163,7 @@ async fn skewed_batches_are_not_proposed_and_valid_ones_advance_the_clock() {
     assert!(matches!(stack.meta.apply_remote(PARTITION, batch.clone()).await, Ok(RemoteOutcome::Applied(_))));
     assert!(
         matches!(stack.meta.apply_remote(PARTITION, batch).await, Ok(RemoteOutcome::Ignored(_))),
-        "entry-never-skipped"
+        "a repeated batch was not ignored (entry-never-skipped)"
     );
     assert_eq!(cursor(&stack).position.sequence, Sequence(1));
     assert!(
@@ -225,7 +226,8 @@ async fn a_wall_clock_set_back_refuses_writes_but_not_reads() {
     stack.stop().await;
 }
 
-#[tokio::test] // one thread: the proposer does not run while the calls are made
+// The runtime has one thread, so the queue fills before the proposer can run.
+#[tokio::test]
 async fn a_full_queue_rejects_proposals_and_applies_accepted_ones() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
@@ -277,10 +279,15 @@ async fn after_a_failed_sync_all_proposals_fail_immediately_with_the_cause() {
     assert_eq!(lost, Err(MetaError::Unknown { partition: PARTITION }), "a failed sync must give an unknown outcome");
 
     let began = Instant::now();
-    let is_said = |error: Option<MetaError>| matches!(&error, Some(MetaError::DiskFailed { reason, .. }) if reason.contains("injected"));
+    let is_said = |error: Option<MetaError>| {
+        matches!(
+            &error,
+            Some(MetaError::DiskFailed { reason, .. }) if reason.contains("injected")
+        )
+    };
     assert!(is_said(stack.put("after").await.err()));
     assert!(is_said(stack.meta.read(PARTITION).await.err()));
-    assert!(is_said(stack.meta.read(PartitionId::CATALOG).await.err()), "the catalog is on the same disk");
+    assert!(is_said(stack.meta.read(PartitionId::CATALOG).await.err()), "a catalog read must fail too");
     assert!(is_said(stack.meta.close(PARTITION, stack.clock.wall()).await.err()));
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
     stack.stop().await;

@@ -1,7 +1,8 @@
-//! Runs a kernel of the hot paths a number of times: for instruction counts (`.ci/callgrind.sh`) and profiles.
+//! Runs one kernel (a CPU-bound routine on a hot path) N times, for instruction counts (`.ci/callgrind.sh`) and
+//! profiles.
 //!
 //! ```text
-//! cargo run -p meridian-object --example kernels              names them
+//! cargo run -p meridian-object --example kernels              lists the kernels
 //! cargo run -p meridian-object --example kernels -- NAME N    runs one N times
 //! ```
 

@@ -1,7 +1,9 @@
-//! The kernels of the hot paths, each alone and without any I/O. `examples/kernels.rs` runs them.
+//! Benchmark kernels: the CPU-bound routines of the hot paths, isolated and without I/O. `examples/kernels.rs` runs
+//! them.
 //!
-//! Invariants: after `prepare` each run of a kernel does the same work, so that the difference between 2 N runs and N
-//! is the cost of N runs. Each kernel checks its result, so that nothing is optimised away.
+//! Invariants: after its preparation, each run of a kernel does the same work. So measuring 2N runs and subtracting N
+//! runs gives the cost of N runs without the preparation. Each kernel checks its result, so that nothing is optimised
+//! away.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -225,11 +227,12 @@ fn read() -> Run {
 fn volume() -> Arc<VolumeSet> {
     let disk = SimulatedDisk::new();
     let config = ClockConfig { skew_ms_max: 500 };
-    // Not the machine's clock: valgrind can't read the time without a system call.
+    // Use a manual clock, because under valgrind each reading of the real time is a system call.
     let time = Arc::new(ManualClock::new(NOW_UNIX_MS));
     let clock = HybridClock::open_on(&*disk, Path::new("/clock.bound"), time, config);
     let set = VolumeSet::open(Path::new("/volumes"), disk, clock.expect("a clock")).expect("open the volumes");
-    let code = "001".parse().expect("a code"); // a primary: the caller determines the batches
+    // With a second copy in the code, the volume is a primary, so the caller controls the append batches.
+    let code = "001".parse().expect("a code");
     set.create(VolumeHeader { volume: volume_id(), generation: FileGeneration(0), epoch: Epoch(1), code })
         .expect("create a volume");
     set

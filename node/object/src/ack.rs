@@ -6,9 +6,9 @@
 //! volumes. A mutation without bytes waits for as many other datacenters as the bucket's replica code names, and for at
 //! least one.
 //!
-//! Invariants: the write is durable here before the wait begins, and is kept whatever the result of the wait is; a
-//! write that would have no copy elsewhere is refused before any byte of it is accepted; a datacenter counts as having
-//! the write only if it reports that itself.
+//! Invariants: the write is durable here before the wait begins, and is kept even if the wait fails. A write that would
+//! have no remote copy is refused before any of its bytes are accepted. A datacenter counts as having the write only if
+//! it reports that itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl Objects {
     }
 
     /// Waits until a request's writes are durable in the other datacenters that have to store them, if its client or
-    /// the loss budget of its bucket requires that. A request that wrote nothing with a stamp does not wait; parts of
+    /// the loss budget of its bucket requires that. A request that wrote nothing with a stamp does not wait. Parts of
     /// an upload are awaited by their Complete.
     ///
     /// # Errors
@@ -100,7 +100,7 @@ impl Objects {
             return self.await_within_budget(through, &written, budget).await;
         }
         if written.unstamped {
-            // Without its stamp no datacenter can be queried for it, so it must not count as acknowledged.
+            // Other datacenters are queried by stamp. Without the stamp, the write can't be confirmed.
             return Err(ObjectError::NotAcknowledged {
                 region: config.region.to_string(),
                 datacenters: "any other datacenter".to_owned(),
@@ -110,7 +110,8 @@ impl Objects {
         let Some(through) = own else { return Ok(()) };
         let others = self.inner.buckets.others_count();
         if self.inner.is_kept_here_alone(&written.volumes) {
-            // Parts may have been written without this header, or under another code than the bucket has now.
+            // This can happen if parts were uploaded without `x-meridian-ack: remote`, or under an earlier replica
+            // code.
             return Err(ObjectError::NotAcknowledged {
                 region: config.region.to_string(),
                 datacenters: "any other datacenter".to_owned(),

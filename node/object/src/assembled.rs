@@ -1,8 +1,7 @@
-//! Validates what a client states about the object that a Complete assembles from its parts, and computes its checksum
-//! and size.
+//! Validates the checksums and size in a CompleteMultipartUpload request, and computes the assembled object's checksum.
 //!
-//! Invariants: `apply` compares the ETags of the parts, so it assembles the same parts that this module has checked.
-//! This module does not refuse lists of parts that `apply` refuses anyway.
+//! Invariants: the index state machine (`apply`) compares the ETags of the parts, so it assembles the same parts that
+//! were checked here. Errors that it detects anyway, such as a missing part, are left to it.
 
 use std::collections::BTreeMap;
 

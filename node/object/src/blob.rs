@@ -1,4 +1,5 @@
-//! Blobs: bytes that clients name only by fid, one needle each. They have no row in the object index.
+//! Blobs: byte strings that clients address by fid (volume id, needle key and cookie) instead of by name. Each blob is
+//! one needle, a record in a volume file. Blobs have no row in the object index.
 //!
 //! This module assigns fids, and stores, reads and deletes their blobs, wherever in the cluster they are. It does not
 //! parse URLs or forms (`node/rest`), and does not overwrite: a fid names the same content for ever.

@@ -1,8 +1,8 @@
 //! Buckets: lookup, create, settings, list. `bucket_delete` deletes them.
 //!
-//! Invariants: a bucket that is absent from the local view is looked up linearizably before it is reported as missing;
-//! an object mutation names its bucket by id, and is protected by the write freeze in its partition, not by this lookup
-//! (freeze-bucket-everywhere).
+//! Invariants: a bucket that is absent from the local view is looked up linearizably before it is reported as missing.
+//! The lookup does not protect a write against a concurrent deletion of the bucket. The write freeze in the object's
+//! partition does that (freeze-bucket-everywhere).
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub struct CreateBucketOutcome {
 }
 
 impl Objects {
-    /// A bucket with a home requires the agreement of every datacenter (home-takes-all-writes).
+    /// Creates a bucket. If it has a home datacenter, every datacenter must agree (home-takes-all-writes).
     ///
     /// # Errors
     /// `BucketAlreadyExists` when another owner has it; `Busy`, `Unavailable`.
@@ -68,7 +68,7 @@ impl Objects {
         }
     }
 
-    /// Changes one setting, whatever the current values of the others are.
+    /// Changes one setting and leaves the others as they are.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`.

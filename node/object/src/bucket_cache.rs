@@ -3,8 +3,8 @@
 //! Without the cache, each request would take a snapshot of the store and decode the row several times. The caller
 //! decides how recent a row must be.
 //!
-//! Invariants: a row is returned only for the number of applied entries that it was cached at, so that a change is
-//! visible as soon as it is applied here; at most `BUCKETS_MAX` rows are cached.
+//! Invariants: a cached row is returned only while the number of applied catalog entries is unchanged, so a change is
+//! visible as soon as it is applied here. At most `BUCKETS_MAX` rows are cached.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ impl BucketCache {
     pub(crate) fn remember(&self, applied: u64, row: &Arc<BucketRow>) {
         let mut known = self.0.write();
         if known.applied > applied {
-            return; // a slow reader: newer rows are cached
+            // The catalog has advanced since this row was read, so the row may be stale.
+            return;
         }
         if known.applied < applied || known.rows.len() >= BUCKETS_MAX {
             *known = Known { applied, rows: HashMap::new() };
@@ -77,7 +78,7 @@ mod tests {
         assert_eq!(known.get(7, &old.name).unwrap().owner, "ann");
         assert_eq!((known.get(8, &old.name), known.get(6, &old.name)), (None, None));
         known.remember(8, &new);
-        known.remember(7, &old); // a slow reader
+        known.remember(7, &old); // a late insert of a stale row must be ignored
         assert_eq!(known.get(8, &old.name).unwrap().owner, "bob");
         assert_eq!(known.get(7, &old.name), None);
     }

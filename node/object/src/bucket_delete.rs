@@ -1,9 +1,9 @@
-//! Deletion of a bucket: a two-phase agreement of all members (freeze-bucket-everywhere).
+//! Deletes a bucket by a two-phase agreement of all member datacenters (freeze-bucket-everywhere).
 //!
-//! Every datacenter freezes the bucket (`write_freezing`), and reports its log positions and whether the bucket is
-//! empty there. When those logs are applied here and the bucket is empty everywhere, the deletion commits in the
-//! catalog; otherwise the write freezes are lifted. A member that still has to apply deletes that were acknowledged
-//! here is queried again. A deletion is completed even if its client has disconnected.
+//! Every datacenter freezes the bucket, which blocks its writes (`write_freezing`). It then reports its log positions
+//! and whether the bucket is empty there. When those logs are applied here and the bucket is empty everywhere, the
+//! deletion commits in the catalog. Otherwise the write freezes are lifted. A member that has not yet applied this
+//! datacenter's deletes is queried again. A deletion is completed even if its client has disconnected.
 //!
 //! Invariants: nothing is deleted until every member has responded; write freezes are lifted only when the deletion
 //! provably was not committed and never will be.
@@ -24,7 +24,8 @@ impl Objects {
     pub async fn delete_bucket(&self, name: &BucketName) -> Result<(), ObjectError> {
         let bucket = self.inner.bucket_row_linearizable(name).await?.id;
         if !is_empty(&self.inner.meta, bucket).await? {
-            return Err(ObjectError::BucketNotEmpty(name.clone())); // a common mistake: fail before freezing
+            // Deleting a non-empty bucket is a common mistake, so detect it before blocking writes everywhere.
+            return Err(ObjectError::BucketNotEmpty(name.clone()));
         }
         let Some(write_freezing) = WriteFreezeCoordinator::start(&self.inner, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));

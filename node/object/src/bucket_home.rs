@@ -1,11 +1,11 @@
 //! The home of a bucket: the only datacenter that accepts its writes, so that conditional writes hold across the
 //! cluster (home-takes-all-writes).
 //!
-//! A home is set, moved or removed in two phases over all members, like a deletion (freeze-bucket-everywhere): the
-//! bucket is frozen everywhere, the new home applies all earlier writes, the catalog commits the change, and every
-//! partition records it in the entry that lifts its write freeze. A partition uses only its own record of the home,
-//! never the catalog, so a stale catalog can't make a node accept a write. The gateways use the catalog's setting to
-//! forward writes.
+//! A home is set, moved or removed by a two-phase agreement of all datacenters, like a bucket deletion
+//! (freeze-bucket-everywhere). First the bucket's writes are frozen everywhere, and the new home applies all earlier
+//! writes. Then the catalog commits the change, and every partition records it in the entry that lifts its write
+//! freeze. A partition uses only its own record of the home, so a stale catalog can't make a node accept a write. The
+//! gateways use the catalog's setting to forward writes.
 //!
 //! Invariants: no two datacenters accept writes of a bucket with a home; while a member is unreachable, the home does
 //! not change; a bucket is created with its home or not at all.
@@ -172,7 +172,9 @@ impl Inner {
                     return Err(refusal(&outcome, &name).unwrap_or_else(|| unexpected("a move", &outcome)));
                 }
                 Err(error) => {
-                    write_freezing.give_up().await; // if it was committed, every partition is notified
+                    // The commit may have succeeded anyway. In that case `give_up` sends the new home to every
+                    // partition.
+                    write_freezing.give_up().await;
                     return Err(error);
                 }
             };

@@ -3,8 +3,9 @@
 //! This module does not handle rows. The chunks belong to no object until their row is committed. They are discarded if
 //! the row provably was not committed (retry-under-request-id).
 //!
-//! Invariants: chunks are in the order of the body; at most `CHUNKS_IN_FLIGHT_MAX` of one body wait for their append;
-//! each chunk keeps its memory reservation until it is stored; a body with a byte too few or too many fails.
+//! Invariants: chunks are in the order of the body. At most `CHUNKS_IN_FLIGHT_MAX` chunks of one body wait for their
+//! append. Each chunk keeps its memory reservation until it is stored. A body fails if it is shorter or longer than
+//! announced.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ const APPEND_ATTEMPTS_MAX: u32 = 4;
 const CHUNKS_TRACED_MAX: u32 = 4;
 /// The longest that one append may take, including a stalled disk.
 const APPEND_WAIT: Duration = Duration::from_secs(30);
-/// The most orphan chunks of one body that are deleted at a time: they share syncs.
+/// The most orphan chunks of one body that are deleted concurrently. Concurrent deletes share disk syncs.
 const DELETES_IN_FLIGHT_MAX: usize = 16;
 /// Up to this size, the only chunk of a body is appended by the request's own task, because another task costs more
 /// than it saves.
@@ -93,7 +94,7 @@ impl UncommittedChunks {
         Self { inner: inner.clone(), chunks: Vec::new(), appends: VecDeque::new(), whole_length }
     }
 
-    /// Releases the chunks for a proposal; from here on only a definite refusal makes them orphans
+    /// Releases the chunks for a proposal. From here on they may be deleted only if the proposal is definitely refused
     /// (retry-under-request-id).
     pub(crate) fn release(mut self) -> Vec<ChunkRef> {
         assert!(self.appends.is_empty(), "a body is complete before its chunks are proposed");
@@ -192,8 +193,8 @@ struct Names {
 
 impl Names {
     /// Returns the fid for a chunk that is expected to be followed by at least `more` others. `None` means that the
-    /// append chooses the fid itself. This happens for a single chunk, and after an error here, which the append will
-    /// then report.
+    /// append chooses the fid itself. This happens for a single chunk, and when allocating fids fails. The append then
+    /// retries the allocation and reports any error.
     async fn take(&mut self, inner: &Inner, code: ReplicaCode, more: usize) -> Option<Fid> {
         if self.left == 0 && more == 0 {
             return None;
@@ -228,7 +229,8 @@ pub(crate) async fn store_body(
         return Err(ObjectError::EntityTooLarge { size, size_max });
     }
     inner.check_copies(code.other_datacenters())?;
-    let copies = if cipher.is_some() { 2 } else { 1 }; // encryption holds a chunk twice
+    // With encryption, each chunk is in memory twice: as plaintext and as ciphertext.
+    let copies = if cipher.is_some() { 2 } else { 1 };
     let mut source = Incoming::new(body, Some(BodyMd5::new()), copies);
     let mut chunks = UncommittedChunks::new(inner, cipher.is_some());
     let mut names = Names::default();
@@ -240,8 +242,8 @@ pub(crate) async fn store_body(
         if wanted == 0 {
             break;
         }
-        // Wait before reserving the chunk's memory, which reads need too. Only writers must wait for a slow
-        // destination.
+        // Apply replication backpressure before reserving the chunk's memory. Reads need that memory too, and must not
+        // wait for a slow destination datacenter.
         inner.remote.before_append(wanted).await;
         let Gathered { bytes: data, permit } = source.gather(inner, wanted).await?;
         size += data.len() as u64;
@@ -255,7 +257,8 @@ pub(crate) async fn store_body(
         let sealed = cipher.clone().map(|cipher| (cipher, index));
         let more = match length {
             Some(length) => (length - size).div_ceil(CHUNK_SIZE_MAX as u64) as usize,
-            None => index as usize, // unknown length: estimate as many chunks again
+            // The length is unknown, so guess that as many chunks follow as have been read.
+            None => index as usize,
         };
         let name = names.take(inner, code, more).await;
         let append = append_chunk(inner.clone(), code, name, data, sealed, permit);
@@ -270,7 +273,8 @@ pub(crate) async fn store_body(
             false => Append::Beside(tokio::spawn(append)),
         });
         index += 1;
-        source.settle().await?; // its memory was released with the chunk
+        // Hash the buffered bytes now, because their memory reservation ends with the chunk's append.
+        source.settle().await?;
         if source.is_over() {
             break;
         }
@@ -289,8 +293,8 @@ pub(crate) async fn store_body(
     Ok(StoredBody { size, md5, chunks })
 }
 
-/// Appends one chunk, trying another volume whenever one fails, a limited number of times. The chunk is encrypted anew
-/// for each needle, because the needle's fid is part of its key; `name` is for the first attempt.
+/// Appends one chunk. If a volume fails, it tries another, a limited number of times. The chunk is encrypted again for
+/// each attempt, because its encryption key depends on the needle's fid. `name` is the fid for the first attempt.
 async fn append_chunk(
     inner: Inner,
     code: ReplicaCode,
@@ -322,7 +326,7 @@ async fn append_chunk(
             Ok(Err(error)) if error.take_another() => {
                 tracing::warn!(%volume, %error, "an append failed; taking another volume");
             }
-            // The client gets the error's cause, but not the file and disk.
+            // Log the full error. The client gets only its cause, without file and disk names.
             Ok(Err(error)) => {
                 tracing::error!(%volume, %error, "an append failed");
                 let reason = error.for_clients().map(|error| format!("the bytes could not be stored: {error}"));
@@ -357,7 +361,8 @@ fn control_error(error: ControlError) -> ObjectError {
 }
 
 impl Inner {
-    /// Needles that can't be deleted now are left to the search for unused ones (horizon-before-sweep).
+    /// Deletes orphan chunks. Needles that can't be deleted now are left to the search for unused needles
+    /// (horizon-before-sweep).
     async fn delete_chunks(&self, chunks: Vec<ChunkRef>) {
         let deletes = chunks.iter().flat_map(ChunkRef::fids).map(|fid| async move {
             match self.replicas.delete(fid).await {

@@ -1,7 +1,8 @@
 //! Streams stored bytes to a reader piece by piece, each verified before it is sent.
 //!
-//! Pieces are large while there is plenty of memory. They are also large for readers that proved to be fast (`Pace`),
-//! and for these readers the next piece is read ahead. In all other cases pieces are small.
+//! The piece size depends on free memory and on the reader's speed (`Pace`). Pieces are large while memory is
+//! plentiful, or if the reader has proved to be fast. Otherwise they are small. For a fast reader, the next piece is
+//! read ahead.
 //!
 //! Invariants: a stream delivers exactly the bytes of its range or ends with an error (promise 8); a piece's bytes
 //! count towards the transfer memory until the last reader has dropped them; a large piece never waits for memory.
@@ -28,8 +29,8 @@ use crate::{ByteStream, ObjectError, RemoteError, StreamError};
 /// Largest piece of a local chunk.
 const LOCAL_PIECE_SIZE_MAX: u32 = 1 << 20;
 /// The piece size of a local chunk for a reader that was slow. While there are many readers, it applies to every reader
-/// that is not known to be fast. Volumes verify larger blocks, so the piece is copied out of its block, and the rest of
-/// the block is read again later.
+/// that is not known to be fast. A volume reads and verifies whole blocks, which are larger than this. So the piece is
+/// copied out of its block, and the block is read again for the next piece.
 const SLOW_PIECE_SIZE: usize = 16 << 10;
 /// The initial piece size for remote chunks, where each piece costs a round trip.
 const REMOTE_PIECE_SIZE_FIRST: u32 = 256 << 10;
@@ -271,7 +272,7 @@ impl Pieces {
             }
         }
         if range.end > start {
-            // Never return fewer bytes: the row promises more than its chunks hold.
+            // The row's size exceeds its chunks. Fail instead of returning a short body.
             return Err(ObjectError::Storage(format!(
                 "the row has chunks for {start} bytes, {} are needed",
                 range.end
@@ -336,8 +337,8 @@ fn end_of_step(from: u32, step: u32) -> u32 {
     if aligned > from { aligned } else { end }
 }
 
-/// The end of an encrypted piece. The piece starts with the cipher block that contains `from`, and covers `step /
-/// BLOCK_SIZE` blocks, at least one.
+/// The end of an encrypted piece. The piece starts with the cipher block that contains `from`. It covers `step /
+/// BLOCK_SIZE` blocks, and at least one.
 fn end_of_blocks(from: u32, step: u32) -> u32 {
     let blocks = (step / BLOCK_SIZE).max(1);
     (from / BLOCK_SIZE).saturating_add(blocks).saturating_mul(BLOCK_SIZE)
@@ -353,7 +354,8 @@ fn damaged(what: &str) -> ObjectError {
     ObjectError::Storage(what.to_owned())
 }
 
-/// Computes the part of each chunk, and its number in the part, as they were when the chunk was encrypted.
+/// Computes each chunk's part number and its index within that part. Decryption needs the same values that encryption
+/// used.
 struct Places<'a> {
     parts: std::slice::Iter<'a, PartSize>,
     part: u16,

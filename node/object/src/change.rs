@@ -10,7 +10,7 @@ use crate::propose::{refusal, unexpected};
 use crate::version::shown_version;
 use crate::{ObjectError, Objects, VersionName};
 
-/// From this level on every datacenter understands changed metadata.
+/// The feature level from which every datacenter supports changing an object's user metadata.
 const METADATA_LEVEL: FeatureLevel = FeatureLevel(2);
 
 #[derive(Debug, Clone)]
@@ -37,7 +37,8 @@ impl Objects {
         }
         let bucket = inner.bucket_for_write(&bucket).await?;
         inner.bring(&bucket, &key, version.as_ref()).await?;
-        let found = inner.row_in(&bucket, &key, version.as_ref()).await?; // reports exactly what is missing
+        // Read the row first, so that the error distinguishes a missing key, a missing version and a delete marker.
+        let found = inner.row_in(&bucket, &key, version.as_ref()).await?;
         let version = version.map(|_| found.info.version);
         let partition = inner.partition(bucket.id, &key);
         let operation = Operation::Annotate { bucket: bucket.id, key: key.clone(), version, change, bypass_governance };

@@ -1,4 +1,5 @@
-//! The checksums that clients select: computed over passing bytes, or for an object from those of its parts.
+//! The checksums that clients can select. They are computed over a stream of bytes, or combined from the checksums of
+//! parts.
 //!
 //! Invariants: a whole-object checksum that is computed from the checksums of the parts equals the checksum of the
 //! object's bytes.
@@ -19,7 +20,7 @@ use xxhash_rust::xxh64::Xxh64;
 
 use crate::{BodyFinish, ByteStream};
 
-/// For objects sent without a checksum when none is requested (S3).
+/// The algorithm that is used when the client neither sends nor requests a checksum, as in S3.
 pub(crate) const ALGORITHM_DEFAULT: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
 
 /// Computes one checksum.

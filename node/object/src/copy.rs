@@ -46,7 +46,7 @@ pub struct CopyRequest {
     /// Headers and metadata for `metadata: Replace`, tags for `tags: Replace`.
     pub attributes: Attributes,
     pub condition: Condition,
-    /// The request changes something that this crate does not check, so a copy of an object onto itself is allowed.
+    /// The request changes something that this crate does not check. If set, copying an object onto itself is allowed.
     pub changes: bool,
     /// `None` keeps the checksum of the source, or recomputes it if it is composite, because the copy has no parts.
     pub digest: Option<CopyDigest>,
@@ -61,8 +61,8 @@ impl Objects {
         self.copy_with_keys(request, None, RequestedEncryption::BucketDefault).await
     }
 
-    /// COPY with the customer's key of the source, and the encryption requested for the copy: the source's encryption
-    /// does not apply to the copy (S3).
+    /// Like `copy`, with the source's SSE-C key and the encryption requested for the copy. As in S3, the copy does not
+    /// inherit the source's encryption.
     ///
     /// # Errors
     /// Those of `copy`; `Refused` for keys that do not match.
@@ -116,8 +116,8 @@ impl Objects {
     }
 }
 
-/// The attributes of the copy: metadata and tags by the directives; class, locks, owner and access are never copied
-/// (S3).
+/// The attributes of the copy. Metadata and tags follow the request's directives. As in S3, storage class, locks, owner
+/// and ACL are never copied.
 fn copied_attributes(request: &CopyRequest, source: &Attributes) -> Attributes {
     let new = &request.attributes;
     let headers = match request.metadata {

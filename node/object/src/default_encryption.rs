@@ -1,7 +1,7 @@
 //! A bucket's default encryption, in the form in which its row stores it.
 //!
 //! ```text
-//! AES256 | aws:kms, then perhaps " bucket-key", then perhaps " key=" and the key's id
+//! AES256[ bucket-key] | aws:kms[ bucket-key][ key=KEY_ID]
 //! ```
 //!
 //! Every write path uses the default, not only the S3 gateway, so it is stored in a form that needs no XML.

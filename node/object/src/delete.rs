@@ -1,6 +1,6 @@
 //! DELETE of one object, and of many.
 //!
-//! Invariants: each key is a separate mutation, with its own request id; a delete leaves a tombstone even if there is
+//! Invariants: each key is a separate mutation, with its own request id. A delete leaves a tombstone even if there is
 //! no object, because another datacenter's write may be in transit.
 
 use futures::{StreamExt, stream};
@@ -16,7 +16,7 @@ use crate::{ObjectError, Objects, VersionName};
 
 /// Most keys of one DeleteObjects (S3).
 pub const DELETES_IN_REQUEST_MAX: usize = 1000;
-/// The most deletes of one request that wait for their partitions at a time: they share raft entries.
+/// The most deletes of one request that are proposed concurrently. Concurrent deletes share raft entries.
 const DELETES_IN_FLIGHT_MAX: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,14 +74,15 @@ impl Inner {
         let DeleteItem { key, version, condition, bypass_governance } = item;
         let partition = self.partition(bucket.id, &key);
         if version.is_some() || condition != Condition::None {
-            self.bring(bucket, &key, version.as_ref()).await?; // clients see the versions of the old store, too
+            // During an import, the object may still exist only in the source store, so fetch it first.
+            self.bring(bucket, &key, version.as_ref()).await?;
         }
         let version = match version {
             Some(VersionName::Own(version)) => Some(version),
             Some(named) => {
                 let found = named.find(&self.read(partition).await?, bucket.id, &key).map_err(index_error)?;
                 let Some(found) = found else {
-                    // As with our own ids, a version that does not exist needs no removal.
+                    // Deleting a version that does not exist succeeds, for imported version ids as for native ones.
                     let stamp = Stamp::new(Timestamp::ZERO, self.config.datacenter);
                     return Ok(DeleteOutcome { stamp, existed: false, version: None, marker: false });
                 };

@@ -1,4 +1,5 @@
-//! Selects the key that encrypts an object, from the request and the bucket's default, and seals data keys.
+//! Selects the key that encrypts an object, from the request and the bucket's default. Each object has its own random
+//! data key, which is stored sealed (encrypted) under the selected key.
 //!
 //! ```text
 //! SSE-S3, SSE-KMS   cluster key ── id, version ── key of that version ── seals ── the object's data key

@@ -1,7 +1,7 @@
 //! The errors of object operations, with S3's names where S3 has one.
 //!
-//! Invariants: a variant implies what the client can do next; texts contain no cookie, no secret and no path of this
-//! node.
+//! Invariants: each variant implies what the client can do next. Messages contain no needle cookie, no secret and no
+//! file path of this node.
 
 use meridian_index::UserRefusal;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
@@ -45,7 +45,7 @@ pub enum ObjectError {
     /// The upload belongs to another datacenter (upload-has-one-datacenter).
     #[error("upload {upload} belongs to datacenter {datacenter}")]
     UploadElsewhere { upload: UploadId, datacenter: DatacenterId },
-    /// Only one other datacenter accepts the bucket's writes (home-takes-all-writes): 503 with advice.
+    /// The bucket's home is another datacenter, and only the home accepts its writes (home-takes-all-writes): 503.
     #[error(
         "only {home}, the home of bucket {bucket}, accepts its writes: send them there, or retry (the home may have \
          just moved); an upload that began elsewhere must begin again"
@@ -80,18 +80,18 @@ pub enum ObjectError {
     CopyOntoItself,
     #[error("Content-MD5 does not match the body")]
     BadDigest,
-    /// A checksum that the gateway verified during the transfer; created by a `BodyFinish` hook.
+    /// A checksum that the gateway verified during the transfer does not match. Returned by a `BodyFinish` hook.
     #[error("the {algorithm} checksum does not match the body")]
     ChecksumMismatch { algorithm: String },
     /// An error of the gateway that a `BodyFinish` hook passes through unchanged: (S3 code, message).
     #[error("{code}: {message}")]
     Refused { code: &'static str, message: String },
-    #[error("the body has {received} bytes of {expected}")]
+    #[error("the body has {received} bytes, but {expected} were announced")]
     IncompleteBody { expected: u64, received: u64 },
     /// The body had more bytes than announced.
     #[error("the body has more than the announced {expected} bytes")]
     BodyTooLong { expected: u64 },
-    #[error("the body broke off")]
+    #[error("the request body was interrupted")]
     Body(#[source] StreamError),
     #[error("the range lies outside of the object's {size} bytes")]
     InvalidRange { size: u64 },
@@ -99,8 +99,8 @@ pub enum ObjectError {
     InvalidPartNumber { number: u16, parts: usize },
     #[error("a precondition failed: {0}")]
     PreconditionFailed(&'static str),
-    /// The condition of a Complete holds, but its key was changed since the upload began (409); contains the
-    /// condition's header.
+    /// The condition of a CompleteMultipartUpload holds, but the key has changed since the upload began (409). Contains
+    /// the name of the condition's header.
     #[error("the key was changed during the upload: {0}")]
     ConditionConflict(&'static str),
     /// 304: contains the values for the response's headers.

@@ -6,12 +6,12 @@
 //!   "added_unix_ms":1790000000000}]}
 //! ```
 //!
-//! A webhook is named here and defined in the configuration of each node, so that owners of buckets can't make nodes
-//! send requests to arbitrary addresses (ADR 0215). This module sends nothing: `meridian-events` does.
+//! A rule only names a webhook. Its address is in each node's configuration, so that bucket owners can't make nodes
+//! send requests to arbitrary addresses (ADR 0215). This module sends nothing; `meridian-events` does.
 //!
-//! Invariants: ids are unique in a bucket, because progress is stored under them; a rule can name only events that
-//! Meridian sends; a rule keeps the time when it was added, even when other rules or its own filter change, so that a
-//! datacenter that learns of it later misses none of its events.
+//! Invariants: rule ids are unique in a bucket, because delivery progress is stored under them. A rule can name only
+//! events that Meridian sends. A rule keeps the time when it was added, even when it is edited. So a datacenter that
+//! learns of the rule late misses none of its events.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,8 +37,8 @@ const START_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT;
 const VERSION: u32 = 1;
 const ARGUMENT: &str = "event rule";
 
-/// The events that rules can name, without `s3:`. The log does not distinguish the first three, so a rule for one of
-/// them gets all three, as `ObjectCreated:Put`.
+/// `WRITTEN` and `EVENTS` list the events that rules can name, without `s3:`. The log does not distinguish the three in
+/// `WRITTEN`, so a rule for one of them gets all three, as `ObjectCreated:Put`.
 static WRITTEN: [&str; 3] = ["ObjectCreated:Put", "ObjectCreated:Post", "ObjectCreated:Copy"];
 static EVENTS: [(EventKind, &str); 6] = [
     (EventKind::Completed, "ObjectCreated:CompleteMultipartUpload"),
@@ -323,7 +323,7 @@ mod tests {
         assert_eq!(rules[0].begins().unix_ms(), 1_790_000_004_000);
     }
 
-    /// The catalog contains this text: it never changes.
+    /// This text is stored in the catalog, so its format must never change.
     #[test]
     fn stored_rules_have_a_fixed_form() {
         let rule = EventRule { added_unix_ms: 5, ..rule(&["s3:ObjectCreated:*"]) };

@@ -4,7 +4,7 @@
 //! no longer return the object after that time. The lifecycle worker then deletes the object, but it looks for such
 //! objects only in buckets that are marked with the document `ExpiringObjects`.
 //!
-//! Invariant: a bucket is marked before its first such object is written, so that each of them is deleted.
+//! Invariant: a bucket is marked before its first expiring object is written, so the worker misses none.
 
 use futures::FutureExt;
 use meridian_index::{Attributes, BucketRow, DocumentKind, SettingChange};

@@ -1,6 +1,7 @@
 //! GET of an object or a range of it.
 //!
-//! Invariants: metadata, range and bytes are of one version (C10); the body has exactly `range` or ends with an error.
+//! Invariants: metadata, range and bytes all come from the same version (C10). The body delivers exactly `range`, or
+//! ends with an error.
 
 use std::ops::Range;
 
@@ -18,7 +19,7 @@ pub struct GetRequest {
     /// `None` selects the current version.
     pub version: Option<VersionName>,
     pub range: Option<RangeSpec>,
-    /// 1..=10000; excludes `range`.
+    /// A part number in 1..=10000. It can't be combined with `range`.
     pub part_number: Option<u16>,
     pub preconditions: Preconditions,
 }

@@ -37,7 +37,7 @@ pub struct HeadOutcome {
 }
 
 impl Objects {
-    /// Requires no key, even for an encrypted object. For internal use, such as checking the owner.
+    /// HEAD for internal use, such as checking the owner. It needs no SSE-C key, even for an encrypted object.
     ///
     /// # Errors
     /// Those of `get` that don't concern bytes.
@@ -47,7 +47,7 @@ impl Objects {
         outcome(row.with_parts(request.part_number).await?, &request)
     }
 
-    /// For clients: metadata of an object encrypted with a customer's key requires that key.
+    /// HEAD for clients. An SSE-C object requires its customer key.
     ///
     /// # Errors
     /// Those of `get` that don't concern bytes.

@@ -1,7 +1,8 @@
-//! Maps access keys, canonical ids and e-mail addresses to users: the look-ups of every request, from memory.
+//! Maps access keys, canonical ids and e-mail addresses to users. Every request needs these look-ups, so they are
+//! cached.
 //!
-//! Results are cached until users or groups change here, whichever node changed them: the catalog counts its changes,
-//! and entries cached at another count are discarded.
+//! The catalog counts the changes of users and groups, whichever node made them. The cache is discarded when that count
+//! changes.
 //!
 //! Invariants: an access key that is absent from the local view is looked up linearizably before it is reported as
 //! unknown; at most `IDENTITIES_MAX` keys are cached.
@@ -200,8 +201,8 @@ impl Objects {
         Ok(self.inner.people()?.by_id.get(id).cloned())
     }
 
-    /// All principals that a policy can name: active users, and roles as seen by a session that assumed them. Without
-    /// their rights.
+    /// All principals that a policy can name: active users, and roles as seen by a session that assumed them. Their
+    /// `policies` are left empty.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.

@@ -115,8 +115,8 @@ impl Objects {
         };
         let (partition, seen) = (inner.partition(bucket.id, &key), greatest_stamp(&chunks));
         let proposed_chunks = ProposedChunks::new(inner, chunks);
-        // The import may have ended during the transfer. Its delete markers are then removed, so this write could bring
-        // back an object that a client has deleted.
+        // The import may have ended during the transfer. The delete markers that record clients' deletes are removed at
+        // that point, so this write could bring back a deleted object.
         if !inner.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
             proposed_chunks.discard();
             return Err(ObjectError::unavailable("the import of this bucket has ended meanwhile"));
@@ -153,8 +153,8 @@ impl Objects {
         outcome
     }
 
-    /// The id of the row that a version gets; `None` if it is here already, or an import must not change it. This is
-    /// also checked before the version's bytes are fetched.
+    /// The id of the row in which a version will be stored. `None` if the version is here already, or if an import must
+    /// not change its row. Callers also check this before they fetch the version's bytes.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -193,8 +193,8 @@ impl Objects {
         if is_here {
             return Ok(None);
         }
-        // Skip occupied ranks. A rank can belong to a version that was removed here or at the source, after which its
-        // successors at the source moved up.
+        // Skip occupied ranks. When a version is removed at the source, newer versions with the same time get lower
+        // ranks, which may already be in use here.
         while has_place(rank) && rank < u16::MAX {
             rank += 1;
         }
@@ -242,7 +242,8 @@ impl Objects {
         self.withdraw(bucket, key, &row).await.map(drop)
     }
 
-    /// Removes a version, unless it has changed since it was read, or a client has written at the same time elsewhere.
+    /// Removes a version, unless it has changed since it was read. A concurrent client write in another datacenter also
+    /// wins over this removal.
     async fn withdraw(&self, bucket: &BucketRow, key: &ObjectKey, row: &ObjectVersion) -> Result<bool, ObjectError> {
         let (version, stamp) = (row.version, row.stamp);
         let operation = Operation::Withdraw { bucket: bucket.id, key: key.clone(), version, stamp };
@@ -254,13 +255,13 @@ impl Objects {
         }
     }
 
-    /// Whether this node leads the catalog in its datacenter: one node runs the imports.
+    /// Whether this node leads the catalog in its datacenter. Only that node runs imports.
     pub fn leads_catalog(&self) -> bool {
         self.inner.meta.serving(PartitionId::CATALOG)
     }
 
-    /// Whether every datacenter has applied the last change of a bucket's import document. If a gateway does not know
-    /// of the import yet, the import could restore objects that this gateway deletes.
+    /// Whether every datacenter has applied the last change of a bucket's import document. Until then, a gateway that
+    /// does not know of the import could delete objects that the import later restores.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -351,7 +352,8 @@ pub(crate) fn is_annotated(row: &ObjectVersion) -> bool {
     row.body().is_some_and(|body| body.annotations.is_some())
 }
 
-/// No access key has this form, so a sealed secret of a user can't be unsealed in this context.
+/// The encryption context of a source's secret key. No access key has this form, so a user's sealed secret can't be
+/// opened in this context.
 const SEALING_CONTEXT: &str = "import/";
 
 /// Whether the secret key of a bucket's source is sealed under this version of the cluster key.

@@ -1,12 +1,12 @@
 //! Gathers the bytes of an incoming body into chunks; the memory reserved grows with what arrives.
 //!
-//! A chunk begins in a small piece of memory, and gets the memory for a whole chunk once the piece is full. When memory
-//! is short, only clients that send quickly get or keep that memory. Data of slower clients is gathered on disk
-//! (`spool`), and needs the memory of a chunk only once it is complete.
+//! A chunk starts with a small memory reservation. Once that is full, memory for the whole chunk is reserved. When
+//! memory is short, only fast clients get or keep the large reservation. Data of slower clients is gathered on disk
+//! (`spool`), and needs memory only when the chunk is complete.
 //!
-//! Invariants: no memory is held before the first byte of a chunk has arrived; a body that waits for memory holds a
-//! small piece at most, so that bodies can't wait for each other; a chunk has the same bytes whether it was gathered in
-//! memory or on disk.
+//! Invariants: no memory is held before the first byte of a chunk has arrived. A body that waits for memory holds at
+//! most a small reservation, so bodies can't deadlock. A chunk has the same bytes whether it was gathered in memory or
+//! on disk.
 
 use std::time::Duration;
 
@@ -29,7 +29,8 @@ const FILL_TIME_MAX: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The size of the pieces in which a slow client's data is written to disk.
 const SPOOLED_PIECE_SIZE: usize = 32 << 10;
-/// How long a chunk that was gathered on disk waits for memory: it holds none, and its client is slow anyway.
+/// How long a chunk that was gathered on disk waits for memory. A long wait is harmless, because the chunk holds no
+/// memory and its client is slow anyway.
 const SPOOLED_WAIT: Duration = Duration::from_secs(60);
 
 /// Bytes of a body, and their reservation of memory.
@@ -59,7 +60,7 @@ impl Incoming {
         self.ended && self.rest.is_empty()
     }
 
-    /// Hashes all bytes taken, so that none are held for the hash.
+    /// Hashes all bytes taken so far, which frees the hasher's buffer.
     pub(crate) async fn settle(&mut self) -> Result<(), ObjectError> {
         match &mut self.md5 {
             Some(md5) => md5.settle().await,

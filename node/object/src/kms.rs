@@ -1,7 +1,7 @@
-//! The interface to the list of named keys.
+//! The interface to the list of named encryption keys for SSE-KMS.
 //!
-//! The list contains no key material. A key's versions are derived from the cluster's key (`encryption`), so that a
-//! node which does not have the current list yet can still read.
+//! The list contains no key material. A key's versions are derived from the cluster key (`encryption`), so a node with
+//! an outdated list can still read objects.
 //!
 //! Invariants: a key that is not in the list can't be used for sealing; unsealing is refused only for a disabled key.
 

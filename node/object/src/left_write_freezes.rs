@@ -1,19 +1,18 @@
 //! Lifts write freezes whose coordinator failed, or could not reach the partitions that hold them
 //! (freeze-bucket-everywhere).
 //!
-//! Each node checks write freezes periodically. An attempt is one try to delete a bucket or to move its home. A node
-//! aborts the attempts that it coordinated before its last restart. The catalog's leader also aborts attempts of other
-//! nodes that have lasted for `ABANDONED_AFTER`.
-//! An attempt can commit only while it holds its write freeze in the catalog, so lifting that freeze aborts it. The
-//! leader of a
-//! frozen partition asks the attempt's datacenter for the outcome, and lifts the write freeze when the attempt is over.
-//! So lifting a write freeze needs no notification, and does not rely on clocks. The write freezes of a deleted bucket
-//! are permanent: the partition records this once, and later rounds skip them.
+//! A write freeze blocks a bucket's writes during an attempt, which is one try to delete the bucket or to move its
+//! home. Each node checks the freezes periodically. It aborts the attempts that it coordinated before its last restart.
+//! The catalog's leader also aborts attempts of other nodes that have lasted for `ABANDONED_AFTER`. An attempt can
+//! commit only while it holds its write freeze in the catalog, so lifting that freeze aborts it. The leader of a frozen
+//! partition asks the attempt's datacenter for the outcome, and lifts the freeze when the attempt is over. So lifting
+//! needs no notification, and does not rely on clocks. The write freezes of a deleted bucket are permanent: the
+//! partition records this once, and later rounds skip them.
 //!
-//! Invariants: a write freeze is lifted only after a response from the catalog that decides its outcome. While that
-//! catalog is unreachable the write freeze stays, because the change that it protects may have been committed. Limits:
-//! `PAGE_WRITE_FREEZES` of a partition per round, one request for each attempt, and none to a datacenter that did not
-//! respond earlier in the same round.
+//! Invariants: a write freeze is lifted only after the coordinating datacenter's catalog has reported the outcome.
+//! While that catalog is unreachable the freeze stays, because the change may have been committed. Each round checks at
+//! most `PAGE_WRITE_FREEZES` per partition, and sends one request per attempt. It skips a datacenter that has already
+//! failed to respond in that round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -75,7 +74,7 @@ struct Rounds {
 impl Rounds {
     async fn take(&mut self, inner: &Inner) {
         let failed =
-            |error: ObjectError| tracing::debug!(%error, "write freezes left behind: the next round tries again");
+            |error: ObjectError| tracing::debug!(%error, "could not check abandoned write freezes; will retry");
         match self.abandoned(inner) {
             Ok(abandoned) => {
                 for (bucket, attempt) in abandoned {

@@ -6,8 +6,8 @@
 //! `meridian-volume`, rows to `meridian-index`, raft to `meridian-meta`. It reaches other datacenters only through
 //! `RemoteBytes` and `RemoteBuckets`.
 //!
-//! Invariants: an operation that returns `Ok` is durable; one that returns an error other than `Unavailable` has
-//! changed nothing visible. A body that fails in any way commits nothing. Bytes are verified before they are sent.
+//! Invariants: an operation that returns `Ok` is durable. An operation that returns an error other than `Unavailable`
+//! has changed nothing visible. A body that fails in any way commits nothing. Bytes are verified before they are sent.
 
 mod ack;
 mod assembled;
@@ -115,7 +115,7 @@ pub use version_name::VersionName;
 pub use write_freezing::{freeze_bucket, write_freeze_outcome};
 pub use written_places::{WRITTEN_HEADER, WrittenPlaces, WrittenPlacesError};
 
-// Types of rows that requests and responses carry: gateways depend on this crate, not on the layers below it.
+// Re-export the row types that requests and responses contain, so that gateways need not depend on the lower layers.
 pub use meridian_replicator::{LossBudget, WhenUnreachable, WhenUnreachableError};
 
 pub use meridian_index::{

@@ -5,8 +5,8 @@
 //! `grace`. So an expiry leaves one delete marker instead of one per datacenter, and versions still expire when a
 //! datacenter is lost.
 //!
-//! Invariants: a decision names the stamp of the version that it saw, and is refused if a newer version was written
-//! since; nothing is decided about a version whose position among its neighbours is unknown.
+//! Invariants: each action carries the stamp of the version that it was decided for, and is refused if a newer version
+//! was written since. No action is taken on a version whose position in its key's history is unknown.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html>
 

@@ -1,7 +1,7 @@
 //! LIST: merges the ordered pages of the partitions into one.
 //!
-//! Invariants: every page takes a read index in each partition after the request arrived, and a partition that can't be
-//! read fails the page (listing-complete-or-error); the views of one page do not change while it is merged.
+//! Invariants: every page takes a raft read index in each partition after the request arrived. If any partition can't
+//! be read, the whole page fails (listing-complete-or-error). The views of one page do not change while it is merged.
 
 use futures::FutureExt;
 use futures::future::try_join_all;
@@ -81,8 +81,8 @@ impl Inner {
     }
 }
 
-/// Runs a scan on a blocking thread: it takes milliseconds, and longer when it waits for the disk, and must not delay
-/// connections.
+/// Runs a scan on a blocking thread, so that it does not delay connections. A scan takes milliseconds, or longer if it
+/// waits for the disk.
 pub(crate) async fn on_blocking_thread<T: Send + 'static>(
     scan: impl FnOnce() -> Result<T, ObjectError> + Send + 'static,
 ) -> Result<T, ObjectError> {

@@ -1,11 +1,12 @@
-//! Buckets with a loss budget (`loss-within-budget`): a write is acknowledged at once while another datacenter is at
-//! most that far behind, and otherwise waits until another datacenter has both its log entry and its bytes.
+//! Enforces a bucket's loss budget (`loss-within-budget`): the time span of recent writes that may be lost with this
+//! datacenter. While another datacenter lags by at most that much, a write is acknowledged at once. Otherwise the write
+//! waits until another datacenter has both its log entry and its bytes.
 //!
 //! `meridian_replicator::LossBudget` is consulted twice. The first check is when a write arrives, so that a write that
 //! would be refused transfers no bytes. The second is when the write is durable here.
 //!
-//! Invariants: the second check, after the commit, decides the response; a write that is refused at that point is kept,
-//! and its response says so; at most `REMOTE_WAITS_MAX` writes wait at once.
+//! Invariants: the second check, after the commit, decides the response. A write that fails this check is kept, and its
+//! error response says so. At most `REMOTE_WAITS_MAX` writes wait at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,7 +94,7 @@ impl Objects {
     ) -> Result<(), ObjectError> {
         let inner = &self.inner;
         let copied = match inner.acknowledgement(budget, inner.copies_of(written)) {
-            // The reports of another datacenter do not cover bytes that it is not required to store.
+            // The reported lag says nothing about bytes without a mirror, so such a write is never within the budget.
             Acknowledgement::Now if !inner.is_kept_here_alone(&written.volumes) => return Ok(()),
             Acknowledgement::Now | Acknowledgement::WithCopy => inner.await_one_copy(through, written).await,
             Acknowledgement::Unreachable => Err(unreachable("no other datacenter responds")),
@@ -176,7 +177,8 @@ impl Inner {
         }
     }
 
-    /// The datacenters that mirror every one of these volumes; `None` without a volume: any datacenter will do.
+    /// The datacenters that mirror every one of these volumes. `None` if there are no volumes, which means that any
+    /// datacenter qualifies.
     fn holders_of_all(&self, volumes: &BTreeSet<VolumeId>) -> Option<BTreeSet<DatacenterId>> {
         let mirrors = volumes.iter().filter_map(|volume| self.control.volume(*volume));
         let mirrors = mirrors.map(|volume| volume.mirrors.iter().copied().collect::<BTreeSet<_>>());

@@ -27,13 +27,20 @@ pub const MANAGED_POLICIES: [ManagedPolicy; 7] = [
         name: "AmazonS3FullAccess",
         id: "ANPAIFIR6V6BVTRAHWINE",
         description: "Provides full access to all buckets.",
-        document: r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":["s3:*","s3-object-lambda:*"],"Resource":"*"}]}"#,
+        document: concat!(
+            r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
+            r#""Action":["s3:*","s3-object-lambda:*"],"Resource":"*"}]}"#,
+        ),
     },
     ManagedPolicy {
         name: "AmazonS3ReadOnlyAccess",
         id: "ANPAIZTJ4DXE7G6AGAE6M",
         description: "Provides read only access to all buckets.",
-        document: r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":["s3:Get*","s3:List*","s3:Describe*","s3-object-lambda:Get*","s3-object-lambda:List*"],"Resource":"*"}]}"#,
+        document: concat!(
+            r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
+            r#""Action":["s3:Get*","s3:List*","s3:Describe*","s3-object-lambda:Get*","s3-object-lambda:List*"],"#,
+            r#""Resource":"*"}]}"#,
+        ),
     },
     ManagedPolicy {
         name: "IAMFullAccess",
@@ -45,20 +52,29 @@ pub const MANAGED_POLICIES: [ManagedPolicy; 7] = [
         name: "IAMReadOnlyAccess",
         id: "ANPAJKSO7NDY4T57MWDSQ",
         description: "Provides read only access to IAM.",
-        document: r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":["iam:Get*","iam:List*"],"Resource":"*"}]}"#,
+        document: concat!(
+            r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
+            r#""Action":["iam:Get*","iam:List*"],"Resource":"*"}]}"#,
+        ),
     },
     ManagedPolicy {
         name: "PowerUserAccess",
         id: "ANPAJYRXTHIB4FOVS3ZXS",
         description: "Provides full access to AWS services and resources, but does not allow management of users and \
                       groups.",
-        document: r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","NotAction":["iam:*","organizations:*","account:*"],"Resource":"*"}]}"#,
+        document: concat!(
+            r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
+            r#""NotAction":["iam:*","organizations:*","account:*"],"Resource":"*"}]}"#,
+        ),
     },
     ManagedPolicy {
         name: "ReadOnlyAccess",
         id: "ANPAILL3HVNFSB6DCOWYQ",
         description: "Provides read-only access to AWS services and resources.",
-        document: r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":["s3:Get*","s3:List*","iam:Get*","iam:List*"],"Resource":"*"}]}"#,
+        document: concat!(
+            r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","#,
+            r#""Action":["s3:Get*","s3:List*","iam:Get*","iam:List*"],"Resource":"*"}]}"#,
+        ),
     },
 ];
 

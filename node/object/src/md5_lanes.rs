@@ -2,12 +2,12 @@
 //!
 //! The MD5 of one body is sequential and limited to about 0.6 GB per second, and S3 requires one for every object.
 //! Eight bodies in parallel take little longer than one. So a single thread hashes all large bodies while they arrive.
-//! It waits until it has pieces of as many bodies as recently arrived together, eight at most. It starts earlier if a
-//! body waits for its hash. New pieces join between two hashing steps.
+//! To fill the lanes, the thread waits for as many bodies as were recently hashed together, eight at most. It starts
+//! earlier if a body is waiting for its hash. New pieces join between two hashing steps.
 //!
-//! Invariants: a body is hashed in order, because the thread has one piece of it at a time; the digests are those of
-//! `Md5` (tested against another implementation); at most `QUEUE_MAX` pieces wait for the thread, and at most
-//! `UNHASHED_SIZE_MAX` bytes of one body are held for it.
+//! Invariants: a body is hashed in order, because the thread has only one piece of it at a time. The digests equal
+//! those of `Md5` (tested against that implementation). At most `QUEUE_MAX` pieces wait for the thread, and at most
+//! `UNHASHED_SIZE_MAX` bytes of one body are buffered for it.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::OnceLock;
@@ -23,7 +23,7 @@ use crate::ObjectError;
 const BLOCK_SIZE: usize = 64;
 /// The most bodies hashed in parallel: the lanes of the widest registers.
 const LANES_MAX: usize = 16;
-/// This many lanes cost half of `LANES_MAX`.
+/// A batch of this many lanes takes half as long as a batch of `LANES_MAX`.
 const LANES_HALF: usize = 8;
 /// Bytes hashed of each body before new pieces can join.
 const STEP_SIZE: usize = 64 << 10;
@@ -152,7 +152,7 @@ impl Drop for BodyMd5 {
 
 enum Message {
     Piece(Piece),
-    /// A body waits for a piece that the thread has.
+    /// A body is waiting for its hash, so the thread must start without filling more lanes.
     Hurry,
 }
 
@@ -210,7 +210,8 @@ fn run(mut messages: mpsc::Receiver<Message>) {
                 Some(Message::Hurry) => {
                     hurries = true;
                     if waits {
-                        wanted = lanes.len(); // the other bodies are slow or have ended
+                        // The other bodies are slow or have ended, so expect fewer from now on.
+                        wanted = lanes.len();
                     }
                 }
                 None if waits => return,

@@ -1,10 +1,10 @@
-//! The memory for the bytes of running transfers, in two budgets.
+//! Limits the memory of running transfers with two budgets: one for small pieces, and one for chunks and large pieces.
 //!
 //! Every transfer may hold a small piece, however slowly its client reads or sends. Whole chunks and large pieces are
 //! for clients that transfer quickly: a slow client never holds memory that the others need.
 //!
-//! Invariants: neither budget is exceeded; waiting for one is limited and ends in `Busy`; large pieces of reads leave
-//! half of their budget to writes, which need at least a chunk.
+//! Invariants: neither budget is exceeded. A wait for memory has a time limit, after which it fails with `Busy`. Reads
+//! use at most half of the large budget, because a write can't proceed without memory for a whole chunk.
 
 use std::sync::Arc;
 use std::time::Duration;

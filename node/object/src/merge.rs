@@ -3,8 +3,8 @@
 //! A lane fetches slightly more than its share of the page, and more only when it runs out, so that a page of a
 //! thousand keys does not read a thousand rows of every partition.
 //!
-//! Invariants: lanes are in ascending order of `at`; the page has the same order, without duplicates of `at` (many
-//! lanes return the same common prefix); a page is truncated exactly when an item follows its last one.
+//! Invariants: each lane is in ascending order of `Item::at`, and so is the page. The page has no duplicates, although
+//! many lanes may return the same common prefix. A page is truncated exactly when another item follows its last one.
 
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
@@ -55,7 +55,7 @@ pub(crate) fn share_of(limit: usize, lanes: usize) -> usize {
     (share + SHARE_EXTRA_ROOTS * (share.isqrt() + 1)).min(all)
 }
 
-/// The next item of a lane, ordered so that the smallest one is the heap's greatest.
+/// The next item of a lane. The order is reversed, so that `BinaryHeap`, a max-heap, returns the smallest item first.
 struct Head<K, T> {
     item: Item<K, T>,
     lane: usize,

@@ -1,4 +1,5 @@
-//! The handle that gateways use: configuration, the layers below, and the memory that all transfers share (`memory`).
+//! `Objects`, the handle through which gateways call object operations. It holds the configuration, the storage layers
+//! and the memory that all transfers share (`memory`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Deref;
@@ -171,7 +172,8 @@ impl Inner {
     /// A view of one partition that holds everything acknowledged before the call.
     pub(crate) async fn read(&self, partition: PartitionId) -> Result<ReadView, ObjectError> {
         if let Some(reason) = self.remote.missing_metadata() {
-            return Err(ObjectError::unavailable(reason)); // data not yet copied must not appear to be absent
+            // Refuse the read, because rows that are not copied yet would appear not to exist.
+            return Err(ObjectError::unavailable(reason));
         }
         match tokio::time::timeout(READ_WAIT, self.meta.read(partition)).await {
             Ok(view) => view.map_err(meta_error),

@@ -1,7 +1,8 @@
-//! The interface to the store that a bucket is being imported from, and reads of objects that are not imported yet.
+//! The interface to the "old store", from which a bucket is being imported, and reads of objects that are not imported
+//! yet.
 //!
-//! While a bucket has an import document, a read looks at the old store too, unless a client has written or deleted the
-//! key here. Small objects are imported at once and then read here; the bytes of large ones are passed on.
+//! During an import, a read also checks the old store, unless a client has written or deleted the key here. A small
+//! object is imported at once and then read locally. A large object is streamed from the old store.
 //!
 //! Invariants: what clients wrote or deleted here is never replaced by the old store's state (import-yields); if the
 //! old store does not respond, a read returns the local data, and fails only if there is none.
@@ -29,7 +30,7 @@ use crate::{
 };
 use crate::{Objects, VersionsPage};
 
-/// The page size for reading on after a page in which clients have deleted every object. It is S3's maximum.
+/// The page size that a listing switches to after a page whose objects were all deleted here. It is S3's maximum.
 const PAGE_AFTER_EMPTY: usize = 1000;
 /// The most pages of the old store that one listing reads to learn whether folders are empty. Folders that remain
 /// unchecked are listed.
@@ -201,7 +202,8 @@ impl Inner {
             Some(VersionName::Own(version)) => queries::version_row(&view, bucket.id, key, *version),
             Some(VersionName::Original(id)) => queries::imported_row(&view, bucket.id, key, id),
         };
-        // A version with an id does not change, and the ids of versions written here exist nowhere else.
+        // The old store need not be asked in two cases. A version with an id is immutable, so a local row is current.
+        // And an id that was generated here can't exist in the old store.
         let has_id = version.is_some_and(|version| *version != VersionName::Own(VersionId::Null));
         let is_own = matches!(version, Some(VersionName::Own(id @ VersionId::Stamp(_))) if !id.is_imported());
         Ok(match row.map_err(index_error)?.filter(|row| !is_withdrawn(row)) {
@@ -332,7 +334,8 @@ impl Inner {
                 let PartitionId(partition) = partition_of(bucket, &key, partitions);
                 let view = &views[usize::from(partition)];
                 Ok(match queries::object_row(view, bucket, &key)? {
-                    // An object that was written since the page was read is shown as it was before.
+                    // A client may have written the key after the local page was read. The old store's entry is then
+                    // listed, which was the state before that write.
                     Some(row) if !row.is_imported() && !row.kind.is_visible() => ListedState::Deleted,
                     Some(row) if !row.is_imported() => ListedState::Shown,
                     _ if !queries::removed_imports(view, bucket, &key)?.is_empty() => ListedState::HasRemovals,

@@ -94,8 +94,8 @@ impl Preconditions {
 }
 
 impl RangeSpec {
-    /// The bytes that this range selects in an object of `size` bytes. An end beyond the object is clamped. The last
-    /// bytes of an empty object are an empty range, as in S3 and unlike in RFC 9110.
+    /// The bytes that this range selects in an object of `size` bytes. An end beyond the object is clamped. A suffix
+    /// range of an empty object selects an empty range, as in S3 and unlike in RFC 9110.
     ///
     /// # Errors
     /// `InvalidRange` when it contains no byte of the object.

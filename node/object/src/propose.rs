@@ -1,8 +1,8 @@
 //! Proposes one mutation to its partition: under one request id, with a limited number of retries
 //! (retry-under-request-id).
 //!
-//! Invariants: a proposal of unknown outcome is retried only under its own request id; `certain` is set only when no
-//! attempt can have committed, or can still commit, anything other than the returned outcome.
+//! Invariants: a proposal whose outcome is unknown is retried only with the same request id. `Proposed::certain` is set
+//! only if the returned outcome is the only thing that any attempt has committed or can still commit.
 
 use std::time::Duration;
 
@@ -82,16 +82,17 @@ impl Inner {
 }
 
 impl Inner {
-    /// Records the state that the response reveals: the outcome's stamp or, if it has none, everything that the
+    /// Adds to the causal token what the response reveals: the outcome's stamp or, if it has none, everything that the
     /// partition has applied.
     async fn note_outcome(&self, partition: PartitionId, outcome: &Outcome) {
         match outcome {
             Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. } | Outcome::Completed { stamp, .. } => {
                 self.trace.note_entry(partition, *stamp, self.config.datacenter);
             }
-            Outcome::PartStored | Outcome::UploadCreated | Outcome::Aborted => {} // upload-has-one-datacenter
+            // Uploads are not replicated (upload-has-one-datacenter), so there is no stamp to record.
+            Outcome::PartStored | Outcome::UploadCreated | Outcome::Aborted => {}
             _ => {
-                // A refusal has committed nothing that could be waited for.
+                // This outcome has no stamp, so record the state of the whole partition.
                 match self.read(partition).await {
                     Ok(view) => self.trace.note_view(partition, &view, self.config.datacenter),
                     Err(_) => self.trace.note_unstamped(),
@@ -141,8 +142,8 @@ pub(crate) fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectEr
         Outcome::InvalidPart(number) => ObjectError::InvalidPart(*number),
         Outcome::InvalidPartOrder => ObjectError::InvalidPartOrder,
         Outcome::PartTooSmall(number) => ObjectError::EntityTooSmall(*number),
-        // This is not a conflict, and the client should retry: the deletion may fail, or the move of the home may end
-        // within a second.
+        // The client should retry, because the freeze is temporary: the bucket's deletion may fail, and a move of its
+        // home usually ends within a second.
         Outcome::Frozen => ObjectError::BucketFrozen(bucket.clone()),
         Outcome::BucketGone | Outcome::NoSuchBucket => ObjectError::NoSuchBucket(bucket.clone()),
         Outcome::Locked => ObjectError::Locked,

@@ -140,7 +140,8 @@ impl Inner {
         if !matches!(condition, Condition::Absent | Condition::Etag(_)) {
             return Ok(());
         }
-        self.bring(bucket, key, None).await?; // the condition is about the object that clients see
+        // The condition must also see an object that is not imported yet, so fetch it first.
+        self.bring(bucket, key, None).await?;
         let partition = self.partition(bucket.id, key);
         let view = self.read(partition).await?;
         let existing = queries::object(&view, bucket.id, key).map_err(index_error)?;
@@ -153,7 +154,7 @@ impl Inner {
             }
             _ => return Ok(()),
         };
-        // The refusal reveals the partition's state.
+        // The refusal reveals the partition's state, so the causal token must cover that state.
         self.trace.note_view(partition, &view, self.config.datacenter);
         Err(refusal)
     }

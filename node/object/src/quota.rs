@@ -7,8 +7,8 @@
 //! Quotas are not checked in `apply`, because a partition knows only its own share. So they can be exceeded by
 //! concurrent writes on other nodes and in other datacenters, within `USAGE_AGE_MAX` and the replication lag.
 //!
-//! Invariants: a write is refused only by counts that were read after it arrived, unless a partition can't be read; a
-//! write that adds nothing is never refused, and a delete is not even checked.
+//! Invariants: a write is refused only on usage that was read after the write arrived, unless a partition can't be
+//! read. A write that adds nothing is never refused. Deletes are not checked at all.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -181,8 +181,8 @@ struct Known {
     read_at: Option<Instant>,
     /// The start time of the last exact reading, which includes all acknowledged writes.
     exact_at: Option<Instant>,
-    /// Includes the writes that were allowed since. They may be counted twice, which only makes the next reading
-    /// earlier.
+    /// The usage at the last reading, plus the writes that were allowed since. A write may be counted twice. That is
+    /// harmless: it only triggers the next exact reading earlier.
     used: Stored,
 }
 
@@ -296,7 +296,7 @@ impl Inner {
         if limits.is_empty() {
             return Ok(());
         }
-        // Boxed, because few buckets have a quota.
+        // Boxed, so that the many writes without a quota do not carry this large future.
         self.check_limits(&limits, bucket, key, addition).boxed().await
     }
 
@@ -347,7 +347,8 @@ impl Inner {
                 Decision::Exceeded(used) => return Some(used),
                 Decision::Read { is_exact } => self.read_usage(&limit.subject, &mut known, is_exact).await,
                 Decision::Wait(next) => {
-                    drop(known); // writes within the quota continue
+                    // Release the lock, so that writes within the quota can proceed during the wait.
+                    drop(known);
                     tokio::time::sleep_until(next).await;
                 }
             }

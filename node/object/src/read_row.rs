@@ -1,7 +1,7 @@
 //! Reads the row for GET, HEAD and the sources of copies.
 //!
-//! Invariants: a row is read at a read index, so that everything acknowledged in this datacenter is visible (promise
-//! 2).
+//! Invariant: a row is read at a raft read index, so that every write acknowledged in this datacenter is visible
+//! (promise 2).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -85,12 +85,13 @@ impl Inner {
         };
         let found = found.map_err(index_error)?;
         match &found {
-            // Without versioning this is the only row of its key, and after a delete the tombstone carries the stamp.
-            // So noting the row is enough.
+            // Record what the causal token must cover. Without versioning, this is the key's only row, and after a
+            // delete the tombstone carries the stamp. So the row's stamp is enough.
             Some(row) if row.version == VersionId::Null && bucket.settings.versioning == Versioning::Off => {
                 self.trace.note_row(partition, row, self.config.datacenter);
             }
-            // A version may have been removed without leaving its stamp in this row. So note the whole partition.
+            // A version may have been removed without leaving its stamp in this row. So record the state of the whole
+            // partition.
             _ => self.trace.note_view(partition, &view, self.config.datacenter),
         }
         let now_unix_ms = self.now_unix_ms();
@@ -180,7 +181,7 @@ pub(crate) fn check_part_number(number: u16) -> Result<(), ObjectError> {
     Err(ObjectError::InvalidArgument { argument: "partNumber", reason })
 }
 
-/// The error for unreadable rows: damage, never a missing object.
+/// Converts an index error to `Storage`. An unreadable row is reported as damage, never as a missing object.
 pub(crate) fn index_error(error: impl std::fmt::Display) -> ObjectError {
     ObjectError::Storage(format!("read the object index: {error}"))
 }

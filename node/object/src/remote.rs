@@ -1,7 +1,7 @@
-//! The interface to other datacenters for object operations. The replication shell implements it; a cluster of one
-//! datacenter uses `Unreachable` responses.
+//! The interface through which object operations reach other datacenters. `meridian-replication` implements it. In a
+//! cluster of one datacenter, calls return `Unreachable`.
 //!
-//! Invariants: the receiver of a fetch never proxies it again; bytes arrive verified.
+//! Invariants: a datacenter that receives a fetch never forwards it to another one. Fetched bytes are verified.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,12 +1,12 @@
-//! Gives an object another key in its bucket, without moving its bytes (`meridian_index`, `moves`).
+//! Renames an object within its bucket, without moving its bytes. `moves` in `meridian_index` describes the protocol.
 //!
 //! That is possible in buckets without versions, for objects that were written in this datacenter (ADR 0226). The
 //! partition of the old key lends the object's chunks, the partition of the new key takes them, and then the loan ends.
 //! All other objects are copied and deleted.
 //!
-//! Invariants: the object is complete under at least one of its names at any time; a rename whose coordinator fails is
-//! ended by another node (`finish_left_renames`), according to the decision of the new name's partition; the response
-//! reports that decision, whichever step has failed.
+//! Invariants: at any time, the complete object exists under at least one of its names. The partition of the new key
+//! decides whether the rename succeeded. If the coordinator fails, another node ends the rename according to that
+//! decision (`finish_left_renames`). The response reports that decision, even if a step has failed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -136,7 +136,8 @@ impl Objects {
             source.check_source(&body.etag, version.modified_ms())?;
             let attributes = body.attributes_now();
             let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= inner.now_unix_ms());
-            // Checked before anything is lent: an object with a customer's key can't be sealed for another name.
+            // Check this before lending the chunks. An SSE-C object's data key can't be resealed for the new name
+            // without the customer's key.
             if is_expired || inner.sealed_for(&bucket, (&from, &to), &attributes)?.is_none() {
                 return Ok(None);
             }
@@ -149,12 +150,13 @@ impl Objects {
                     let loan = Loan { partition, bucket: bucket.id, key: from, version: version.stamp, lent };
                     return inner.take(&bucket, loan, to, condition).await;
                 }
-                // The other request ends soon. If its coordinator has failed, that takes longer.
+                // Another rename holds the loan. It ends soon unless its coordinator has failed, so wait and retry.
                 Outcome::Lent { at: None } => {
                     is_lent = true;
                     tokio::time::sleep(RENAMED_PAUSE * 2_u32.pow(attempt)).await;
                 }
-                Outcome::NoSuchVersion => is_lent = false, // replaced meanwhile
+                // The object was replaced meanwhile, so retry with the new version.
+                Outcome::NoSuchVersion => is_lent = false,
                 outcome => {
                     return Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a loan", &outcome)));
                 }
@@ -227,7 +229,7 @@ impl Inner {
         };
         let stamp = match taken {
             Ok(stamp) => {
-                // If this fails, another node ends the loan: the rename is decided.
+                // The rename has already succeeded. If ending the loan fails, `finish_left_renames` ends it later.
                 if let Err(error) = self.end(&loan, Some(stamp)).await {
                     tracing::info!(%error, "the old name of a renamed object is removed later");
                 }
@@ -258,7 +260,7 @@ impl Inner {
         let attributes = self.sealed_for(bucket, (&loan.key, &to), &body.attributes_now())?;
         let attributes = attributes.ok_or(ObjectError::Busy("the object was changed while it was renamed"))?;
         let body = Box::new(ObjectBody { attributes, annotations: None, ..body });
-        // The steps are stamped in their order, as the search for unused needles expects.
+        // Stamp this step above the loan, because the search for unused needles relies on that order.
         let seen = greatest_stamp(&body.chunks).max(loan.lent.timestamp);
         let (bucket_id, name) = (bucket.id, loan.name());
         let operation = Operation::TakeChunks { bucket: bucket_id, key: to, body, condition, name, old_names };
@@ -329,8 +331,8 @@ impl Inner {
         }
     }
 
-    /// The attributes of an object under another key: its data key is sealed for its name. `None` if only the customer
-    /// has the key that seals it.
+    /// The object's attributes under the new key. The data key is bound to the object's name, so it is sealed again.
+    /// Returns `None` for SSE-C, where only the customer has the sealing key.
     fn sealed_for(
         &self,
         bucket: &BucketRow,

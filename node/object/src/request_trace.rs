@@ -1,12 +1,12 @@
-//! Builds the causal token of a response from the stamps that the response reveals. Also delays a request until this
-//! datacenter has the writes that the request's token names (session-waits-for-token).
+//! Builds a response's causal token: the greatest stamp of each datacenter among the writes that the response reveals.
+//! Also delays a request until this datacenter has the writes that the request's token names (session-waits-for-token).
 //!
 //! A gateway creates a `RequestTrace` for each request and carries out its operations with `Objects::traced`. Reads and
 //! proposals note in the trace the stamps that they encounter. A listing also reveals what is absent, so it notes
 //! everything that its partitions have applied.
 //!
-//! Invariants: everything that a response reveals, including tombstones and the catalog, is at or below what is noted;
-//! noting never fails a request.
+//! Invariants: the token covers everything that a response reveals, including tombstones and catalog rows. Recording a
+//! stamp never fails a request.
 
 use std::sync::Arc;
 
@@ -146,12 +146,13 @@ impl RequestTrace {
         }
     }
 
-    /// Notes everything that a partition has applied: for responses that reveal what is absent.
+    /// Notes everything that a partition has applied. This is for responses that reveal an absence, which has no stamp
+    /// of its own.
     pub(crate) fn note_view(&self, partition: PartitionId, view: &dyn KvRead, own: DatacenterId) {
         self.record(|record| {
-            // Use the stamps of entries, not closed timestamps, which reveal nothing. Also, a closed timestamp may have
-            // reached only this datacenter. The session would then wait in other datacenters for as long as its origin
-            // is down.
+            // Use the stamps of log entries, not closed timestamps, which reveal nothing to the client. Also, a closed
+            // timestamp may have reached only this datacenter. If its origin then went down, the session would block in
+            // all other datacenters.
             let Ok(state) = queries::state(view) else { return };
             let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
             for (origin, last) in state.cursors.iter().chain([(own, head)]) {

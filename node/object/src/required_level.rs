@@ -13,7 +13,8 @@ const LEVEL_WAIT_MAX: Duration = Duration::from_secs(5);
 const LEVEL_PAUSE: Duration = Duration::from_millis(50);
 
 impl Inner {
-    /// Waits until all datacenters understand `level`. `what` completes "an older release, which does not …".
+    /// Waits until all datacenters support `level`. `what` names the feature in the error message "a datacenter runs an
+    /// older release, which does not {what}".
     ///
     /// # Errors
     /// `Unavailable` after `LEVEL_WAIT_MAX`.

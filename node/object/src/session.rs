@@ -1,16 +1,17 @@
 //! Temporary credentials: an access key, a secret key, and a token that contains the identity, the expiry and the
-//! limits. None of this is stored: the token is sealed under the cluster's key, and the secret key is derived from that
-//! key and the access key, so that every datacenter can verify both without a request to another.
+//! limits. None of this is stored. The token is sealed (encrypted) under the cluster key. The secret key is derived
+//! from the cluster key and the access key. So every datacenter can verify both locally.
 //!
-//! The content of the seal:
+//! The plaintext of a token:
 //!
 //! ```text
 //! version u8 = 1 | postcard: who, expires_unix_ms, policy, tags
 //! ```
 //!
-//! Invariants: a token can be unsealed only with the access key that it was created for; rights are looked up at each
-//! request, so that deleting or changing a role or user also affects its sessions. A token names the long-lived key
-//! that it derives from, also across several sessions; each use of the session checks that this key is still active.
+//! Invariants: a token can be opened only with the access key that it was created for. Rights are looked up at each
+//! request, so deleting or changing a role or user also affects its sessions. A token names the long-lived access key
+//! that it derives from, even through a chain of sessions. Each use of the session checks that this key is still
+//! active.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,9 +35,10 @@ const VERSION: u8 = 1;
 const ACCESS_KEY_PREFIX: &str = "ASIA";
 const ACCESS_KEY_LENGTH: usize = 20;
 /// If the version of the cluster key is above 0, a session's access key ends with that version in this many hex digits.
-/// The secret key depends on the version, and must be derived before the token is read.
+/// The version is needed to derive the secret key, which happens before the token is read.
 const KEY_VERSION_DIGITS: usize = 8;
-/// The longest duration of a session. So tokens under a replaced cluster key are no longer needed after this time.
+/// The longest duration of a session. All tokens under a replaced cluster key have expired this long after the
+/// replacement.
 pub const SESSION_MS_MAX: u64 = 36 * 3600 * 1000;
 /// The tag in which a token stores its source key. Callers can't set tags whose names begin with `aws:`. It is a tag
 /// and not a new field, so that older nodes can read the token and no session fails during an upgrade.
@@ -251,7 +253,7 @@ mod tests {
         }
     }
 
-    /// Clients hold this format: these bytes never change, and a new form gets a new version.
+    /// Clients store tokens, so this encoding must never change. A new format needs a new version.
     #[test]
     fn golden_bytes() {
         assert_eq!(hex::encode(encode(&claims())), "01000541524f41310173ac0201027b7d01016b0176");
@@ -274,7 +276,7 @@ mod tests {
         assert_ne!(source, SourceKey::new("AK/2", &SecretKey::new("s")));
     }
 
-    /// This node gets the key within seconds: the client must not conclude that its session is invalid.
+    /// The node learns a new cluster key within seconds. So it must report a retryable error, not an invalid session.
     #[test]
     fn a_session_of_an_unknown_cluster_key_is_unavailable() {
         let keys = ClusterKeys::from(ClusterKey::new([1; 32]));

@@ -1,12 +1,12 @@
 //! Stores the bytes of slow uploads on disk until a whole chunk has arrived. So a slow client holds no memory for a
 //! chunk, and its objects are stored like any other.
 //!
-//! Each chunk has its own file, which is unlinked once it is open, so a crash leaves nothing. Its bytes are encrypted
-//! under keys that are never written: no plain text of an encrypted object is on disk, and a changed byte causes an
-//! error and not a wrong object.
+//! Each chunk has its own file, which is unlinked once it is open, so a crash leaves nothing behind. The file is
+//! encrypted under keys that exist only in memory. So the plaintext of an encrypted object never reaches the disk, and
+//! corruption causes an error instead of a wrong object.
 //!
-//! Invariants: at most `SPOOLED_CHUNKS_MAX` files of one chunk each; a disk with less than `FREE_BYTES_MIN` accepts no
-//! more.
+//! Invariants: there are at most `SPOOLED_CHUNKS_MAX` files. Nothing more is spooled while the disk has less than
+//! `FREE_BYTES_MIN` free.
 
 use std::io::IoSlice;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! Multipart uploads: create, parts, complete, abort. An upload belongs to the datacenter that its id names
 //! (upload-has-one-datacenter).
 //!
-//! Invariants: no byte of a part is received before its upload is known to be here; `apply` serialises parts, Complete
-//! and Abort on the upload's row, in its key's partition.
+//! Invariants: no byte of a part is received before its upload is known to be in this datacenter. The index state
+//! machine of the key's partition serializes UploadPart, Complete and Abort.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,8 +146,8 @@ impl Objects {
         check_attributes(&attributes)?;
         let bucket = inner.bucket_for_write(&bucket).await?;
         self.mark_if_expiring(&bucket, &attributes).await?;
-        // The upload must not start before the current object's time: another node's clock may be ahead, and a
-        // conditional Complete compares the two.
+        // The start time must not precede the key's last change, which a node with a faster clock may have stamped. A
+        // conditional Complete compares the two times to detect changes during the upload.
         let initiated = inner.clock.wall().max(inner.last_change(bucket.id, &key).await?);
         let upload = new_upload_id(inner.config.datacenter, initiated);
         let mut attributes = with_default_lock(&bucket, attributes, initiated.unix_ms())?;
@@ -216,7 +216,7 @@ impl Objects {
         let claimed = finish.map_or(Ok(Vec::new()), |finish| finish())?;
         check_algorithm(row.checksum, &claimed)?;
         let mut checksums = computed.map_or(Ok(Vec::new()), |computed| computed())?;
-        // The default checksum is not returned for a part: it is for the whole object.
+        // Do not return the default checksum to the client. It is kept only to compute the whole object's checksum.
         let returned = if row.checksum.is_none() || checksums.is_empty() { claimed.clone() } else { checksums.clone() };
         checksums.extend(claimed);
         checksums.dedup();
@@ -293,14 +293,16 @@ impl Objects {
             condition: condition.clone(),
             checksums,
         };
-        // Its chunks' stamps were observed with their parts, in this same partition (closed-before-watermark).
+        // No chunk stamp is passed, because this partition observed those stamps when the parts were stored
+        // (closed-before-watermark).
         match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Completed { stamp, etag, size, version, checksums } => {
                 let version = shown_version(&bucket, version);
                 Ok(CompleteOutcome { etag, stamp, version, size, checksums, encryption })
             }
             Outcome::PreconditionFailed => {
-                inner.check_condition_early(&bucket, &key, &condition).await?; // distinguishes a missing object
+                // If the object is missing, report `NoSuchKey` instead of `PreconditionFailed`.
+                inner.check_condition_early(&bucket, &key, &condition).await?;
                 Err(ObjectError::PreconditionFailed("the object is not in the required state"))
             }
             outcome => Err(upload_refusal(&outcome, &bucket, key, upload, "a complete")),
@@ -440,7 +442,8 @@ impl Inner {
         let view = self.read(self.partition(bucket.id, &request.key)).await?;
         let row = queries::upload(&view, bucket.id, &request.key, request.upload).map_err(index_error)?;
         let Some(row) = row else {
-            self.trace.note_bytes_anywhere(); // a repeated Complete: its parts are gone
+            // This may be a repeated Complete. Its part rows are gone, so the volumes of its bytes are unknown.
+            self.trace.note_bytes_anywhere();
             return Ok((Vec::new(), None));
         };
         let stored: BTreeMap<u16, Part> = queries::parts(&view, bucket.id, &request.key, request.upload, 0, usize::MAX)

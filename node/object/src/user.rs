@@ -1,7 +1,7 @@
 //! Users and groups: their administration, and look-ups by user id or e-mail address.
 //!
-//! It does not handle signatures and policies: the gateways do. Secret keys are created and sealed here, and returned
-//! in plain text once, to their creator. `identity` looks up access keys for requests.
+//! Signatures and policies are checked by the gateways, not here. Secret keys are created and sealed (encrypted) here.
+//! They are returned in plain text only once, to their creator. `identity` looks up access keys for requests.
 //!
 //! Invariants: no secret key reaches the catalog unsealed.
 

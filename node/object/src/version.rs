@@ -1,7 +1,7 @@
 //! Versions as clients see them: their visible ids, default retention for new ones, and listings of all versions.
 //!
-//! Invariants: a bucket that never had versioning shows no version ids; every page is read at an index taken after the
-//! request arrived, in every partition (listing-complete-or-error).
+//! Invariants: a bucket that never had versioning shows no version ids. Every page reads each partition at a raft read
+//! index taken after the request arrived (listing-complete-or-error).
 
 use std::cmp::Reverse;
 

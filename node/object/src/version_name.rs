@@ -1,4 +1,4 @@
-//! How clients name versions: by ids of our own, and by those that imported versions had at their source.
+//! How clients name a version: by a native version id, or by the id that an imported version had in its source store.
 
 use std::fmt;
 use std::str::FromStr;

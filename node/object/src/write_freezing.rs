@@ -1,15 +1,15 @@
-//! The write freeze of a bucket in all members (freeze-bucket-everywhere): the basis for deleting a bucket and for
-//! moving its home (home-takes-all-writes).
+//! Freezes a bucket in all member datacenters, which blocks its writes (freeze-bucket-everywhere). Deleting a bucket
+//! and moving its home (home-takes-all-writes) both build on this.
 //!
 //! Every datacenter commits a write freeze in each of its partitions. It reports whether the bucket is empty there, the
 //! positions of its logs, and how far it has applied the logs of the other datacenters. The catalog of the coordinating
-//! datacenter is frozen first and decides: the agreed change commits only while this attempt holds the catalog's write
-//! freeze, and the same entry releases that write freeze. If the coordinator fails or can't reach all members, the
-//! partitions that hold a write freeze lift it themselves after they have queried that catalog (`left_write_freezes`).
+//! datacenter is frozen first, and decides the outcome. The agreed change commits only while this attempt holds the
+//! catalog's freeze, and the same entry releases that freeze. The coordinator may fail, or may not reach all members.
+//! Each frozen partition then asks that catalog for the outcome, and lifts its freeze itself (`left_write_freezes`).
 //!
-//! Invariants: the catalog's write freeze is raised once, before any other, and lifted before any other; a write freeze
-//! is lifted only when its attempt can no longer commit. One entry in each partition lifts it and records the home that
-//! the catalog has at that time. While the catalog is unreachable, the write freeze stays.
+//! Invariants: the catalog's freeze is raised only once. It is raised and lifted before those of the partitions. A
+//! freeze is lifted only when its attempt can no longer commit, so it stays while the catalog is unreachable. The entry
+//! that lifts a partition's freeze also records the bucket's current home from the catalog.
 
 use std::time::Duration;
 
@@ -165,9 +165,11 @@ impl WriteFreezeCoordinator {
     pub(crate) async fn commit(&self, operation: Operation) -> Proposed {
         let (bucket, attempt, operation) = (self.bucket, self.attempt, Box::new(operation));
         let operation = Operation::UnderWriteFreeze { bucket, attempt, operation };
-        stop_point("bucket-agreed").await; // all are frozen, and nothing is decided
+        // Tests can stop the node here: all members are frozen, and nothing is decided yet.
+        stop_point("bucket-agreed").await;
         let proposed = self.inner.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
-        stop_point("bucket-decided").await; // decided, but not reported yet
+        // Tests can stop the node here: the outcome is decided, but not reported yet.
+        stop_point("bucket-decided").await;
         proposed
     }
 

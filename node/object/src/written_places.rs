@@ -6,8 +6,8 @@
 //! datacenter. Every partition would have to be closed up to that stamp, which can take seconds. An entry of one
 //! partition arrives in a round trip.
 //!
-//! Invariants: a stamp is that of an entry of this datacenter's own log in that partition; a text has at most
-//! `TEXT_LENGTH_MAX` bytes, because above `PLACES_MAX` partitions it says only that there are many.
+//! Invariants: each stamp belongs to an entry of this datacenter's own log in that partition. The text form has at most
+//! `TEXT_LENGTH_MAX` bytes, because more than `PLACES_MAX` partitions are written as `many`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,8 @@ pub const WRITTEN_HEADER: &str = "meridian-written";
 
 /// The most partitions that are named.
 const PLACES_MAX: usize = 64;
-/// A longer text is refused: a partition, a stamp and two separators for each place.
+/// The longest accepted text. Each place takes at most 5 digits for the partition, 16 for the stamp, and two
+/// separators.
 const TEXT_LENGTH_MAX: usize = PLACES_MAX * (5 + 16 + 2);
 /// The text for more partitions than are named.
 const MANY: &str = "many";

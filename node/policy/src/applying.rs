@@ -15,8 +15,8 @@ pub struct AppliedStatement {
 }
 
 impl Policy {
-    /// The statements that apply to an action on a resource, in the order of the document. `visitor` names the caller
-    /// and the owner of the resource if the policy belongs to the resource, and is `None` for a policy of the caller.
+    /// The statements that apply to an action on a resource, in the order of the document. For a resource policy,
+    /// `visitor` is the caller and the resource's owner. For an identity policy, it is `None`.
     pub fn applying(
         &self,
         visitor: Option<(Caller<'_>, &str)>,

@@ -60,8 +60,8 @@ impl<'a> Caller<'a> {
     }
 }
 
-/// The values of condition keys, by lower-case name. A key without an entry is missing from the request. Conditions can
-/// test for that.
+/// The values of a request's condition keys, by lower-case name. A key without an entry counts as absent from the
+/// request, which a condition can test for.
 #[derive(Debug, Clone, Default)]
 pub struct Context(BTreeMap<String, Vec<String>>);
 

@@ -1,7 +1,7 @@
 //! Conditions: `{"StringLike": {"s3:prefix": ["home/*"]}}`.
 //!
-//! Invariants: all operators and keys must match, while several values of one key are alternatives; an absent key
-//! matches only negated operators, `…IfExists`, `ForAllValues:` and `Null`.
+//! Invariants: all operators and keys must match. Several values of one key are alternatives. A key that is absent from
+//! the request matches only negated operators, `…IfExists`, `ForAllValues:` and `Null`.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_elements_condition_operators.html>
 
@@ -118,7 +118,7 @@ impl Condition {
         };
         let variables = variables.then_some(context);
         let is_wanted = |value: &String| self.values.iter().any(|wanted| self.matches(wanted, value, variables));
-        // In sets, an empty text does not count as a value (IAM).
+        // `ForAnyValue:` and `ForAllValues:` ignore empty strings, as in IAM.
         let mut values = found.iter().filter(|value| !value.is_empty());
         match self.quantifier {
             Quantifier::None => found.iter().any(is_wanted) != self.negated,

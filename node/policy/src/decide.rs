@@ -1,4 +1,4 @@
-//! The decision, based on the caller's policies, the bucket's policy and the ACLs.
+//! Decides whether a request is allowed, based on the caller's policies, the bucket's policy and the ACLs.
 //!
 //! - A caller in the account of the bucket's owner needs one allow: from its own policies (an account has all
 //!   permissions), or from a bucket policy that names the caller itself. If the bucket policy names only the account,
@@ -109,9 +109,9 @@ pub fn decide_key(user: &UserCaller, action: &str, key: &str, is_managed: bool, 
     }
 }
 
-/// Whether the caller's own policies and its session policy permit an action that the resource allows. `policy` is the
-/// resource's policy if the resource belongs to the caller's own account. A grant in it to the caller itself needs no
-/// other allow.
+/// Whether the caller's own policies and its session policy permit an action that the resource already allows. `policy`
+/// is the resource's policy, and is given only if the resource belongs to the caller's account. If that policy names
+/// the caller directly, no other allow is needed.
 fn may_by_itself(
     user: &UserCaller,
     policy: Option<&Policy>,

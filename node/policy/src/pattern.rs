@@ -1,12 +1,12 @@
 //! Patterns with `*`, `?` and policy variables such as `${aws:username}`.
 //!
-//! The text before the first `*` and after the last one is compared character by character. For the rest, each position
-//! in the pattern that is currently reachable is one bit, and each character of the text advances all of them at once
-//! (the shift-and algorithm of Baeza-Yates and Gonnet, with a loop at each `*`). There is no backtracking.
+//! The pattern's parts before the first `*` and after the last `*` are compared character by character. The rest uses
+//! the shift-and algorithm of Baeza-Yates and Gonnet, with a loop at each `*`. Each reachable position in the pattern
+//! is one bit, and each character of the text advances all bits at once. There is no backtracking.
 //!
-//! Invariants: a match reads the text once, with one step for each 64 characters of the pattern; a pattern with a
-//! variable that has no value matches nothing; the value of a variable is taken literally, so that no caller can
-//! introduce a wildcard.
+//! Invariants: a match reads the text once, and each character costs one step per 64 characters of the pattern. A
+//! pattern that contains a variable without a value matches nothing. A variable's value is taken literally, so that no
+//! caller can inject a wildcard.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -40,7 +40,8 @@ impl Token {
         match self {
             Token::Literal(wanted) => letter == Some(wanted),
             Token::One => letter.is_some(),
-            Token::Many => false, // matches a variable number of characters
+            // `*` matches any number of characters, so `match_tokens` handles it separately.
+            Token::Many => false,
         }
     }
 }
@@ -138,9 +139,9 @@ fn search(tokens: impl Iterator<Item = Token>, text: &str) -> bool {
 /// For each character, the positions of a pattern that match it, as bits.
 struct Letters {
     words: usize,
-    /// The bits of all characters; the first ones are those of characters that the pattern does not contain.
+    /// One row of `words` words per character. Row 0 is shared by all characters that the pattern does not contain.
     places: Vec<u64>,
-    /// The start of a character's bits, in units of `words`.
+    /// The row in `places` of each ASCII character. `others` has the rows of all other characters.
     ascii: [u32; ASCII],
     others: BTreeMap<char, u32>,
 }
@@ -251,8 +252,8 @@ mod tests {
         assert!(hit("home/${aws:username}/*", "home/a*/x") && !hit("home/${aws:username}/*", "home/ab/x"));
         assert!(!hit("${aws:nothing}", "") && hit("${aws:nothing, 'd'}", "d") && hit("${*}", "*") && !hit("${*}", "x"));
         assert_eq!(expanded("${aws:username}?", Some(&context), "a*?").as_deref(), Some("a*?"));
-        assert_eq!(expanded("${aws:username}?", Some(&context), ""), None, "longer than what is compared");
-        assert!(matches("${aws:username}", "${aws:username}", None), "literal where variables mean nothing");
+        assert_eq!(expanded("${aws:username}?", Some(&context), ""), None, "an overlong result was expanded");
+        assert!(matches("${aws:username}", "${aws:username}", None), "without a context, variables must be literal");
     }
 
     /// The definition of a match, evaluated directly in exponential time.

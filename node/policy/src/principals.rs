@@ -12,7 +12,8 @@
 //! therefore stored with ids and shown with names; if the user no longer exists, the id is shown. Documents that older
 //! versions stored with names are compared by name.
 //!
-//! Invariants: the stored form includes no principal that the submitted form did not include when it was stored.
+//! Invariant: converting names to ids never widens a policy. The stored form matches only principals that the submitted
+//! form matched at that time.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_elements_principal.html>
 
@@ -74,7 +75,8 @@ impl Principals {
                             found.aws.extend(values.into_iter().filter(|value| value != "*"));
                         }
                         "CanonicalUser" => found.canonical.extend(values),
-                        "Service" | "Federated" => {} // principals that this store does not have
+                        // Accept these kinds, but match no caller, because this store has no such principals.
+                        "Service" | "Federated" => {}
                         _ => return Err(PolicyError::Principal),
                     }
                 }
@@ -171,10 +173,11 @@ pub struct KnownPrincipal {
 }
 
 impl KnownPrincipal {
-    /// Its text in stored documents: its id, if another principal could later get its name.
+    /// How stored documents name this principal. A user or role is stored by id, because its name can be reused.
     fn stored(&self) -> String {
         let UserCaller { id, name, .. } = &self.caller;
-        // An account keeps its name, because no user of the account can have the same one.
+        // An account is stored as its id plus its name. This is unambiguous, because none of its users can have the
+        // same name.
         if self.caller.is_account() { format!("{IAM_ARN}{id}:user/{name}") } else { id.clone() }
     }
 }
@@ -241,7 +244,8 @@ fn is_elsewhere(principal: &str, known: &[KnownPrincipal]) -> bool {
         && !known.iter().any(|one| one.caller.account == account)
 }
 
-/// Returns a document with its principals replaced, given their kind; the same text if none changes.
+/// Returns the document with each principal replaced by `replace(kind, principal)`. If nothing changes, it returns the
+/// original text.
 fn rewritten<E>(document: &str, replace: impl Fn(&str, &str) -> Result<Vec<String>, E>) -> Result<String, E> {
     let Ok(mut parsed) = serde_json::from_str::<Value>(document) else { return Ok(document.to_owned()) };
     let mut changed = false;
@@ -350,7 +354,7 @@ mod tests {
         assert_eq!(
             named("arn:aws:iam:::user/bob", bob, "5f3a"),
             Some(Closeness::Session),
-            "stored by an older version"
+            "a name stored by an older release must still match"
         );
         assert_eq!(named("arn:aws:iam:::user/bob", bob, "77b0"), None);
     }

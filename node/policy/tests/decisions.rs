@@ -1,5 +1,5 @@
-//! Evaluates the table in `decisions.md`, which states what AWS documents. Policies are processed as in a gateway:
-//! those that name principals are first stored with their ids.
+//! Evaluates the tables in `decisions.md`, which list the decisions that AWS documents. As in a gateway, principal
+//! names in a policy are converted to ids before the policy is evaluated.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Measures what idle groups cost: 18 groups with 1 or 3 voters, all in one process, and nothing to do for ten seconds.
+//! Measures the CPU cost of idle raft groups. It runs 18 groups with 1 or 3 voters in one process, and leaves them idle
+//! for ten seconds.
 //!
 //! `cargo run --release -p meridian-raft --example idle_groups -- 3`
 

@@ -1,13 +1,13 @@
 //! Snapshot transfers: copies of a group's state for members that need entries which were trimmed from the log. Also
 //! retains the log for those members.
 //!
-//! A copy is read from one checkpoint, in parts (`snapshot`). The sender keeps the checkpoint and the receiver keeps
-//! the parts it has received, so that a copy continues after a broken link. Entries after the checkpoint stay in the
-//! log until the member has them. The leader sends the other voters the position up to which they may trim their logs,
-//! so that the next leader has these entries too.
+//! A copy is read from one checkpoint, in parts (`snapshot`). The sender keeps the checkpoint, and the receiver keeps
+//! the parts that it has received, so a copy resumes after a broken link. Entries after the checkpoint stay in the log
+//! until the member has them. The leader also asks the other voters to keep these entries, in case one of them becomes
+//! the next leader.
 //!
-//! Invariants: a group sends one checkpoint and receives one copy at a time; a copy that is not used for `IDLE_MAX` is
-//! dropped, because a checkpoint keeps every overwritten row of all groups on disk; rows of a part count only once its
+//! Invariants: a group sends one checkpoint and receives one copy at a time. A copy that is idle for `IDLE_MAX` is
+//! dropped, because a checkpoint pins the overwritten rows of all groups on disk. A part's rows are used only after its
 //! checksum is verified.
 
 use std::collections::BTreeMap;

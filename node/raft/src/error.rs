@@ -52,7 +52,7 @@ pub enum ReadError {
     Stopped,
 }
 
-/// Why a forwarded request has no reply from the group's owner.
+/// Why a forwarded request got no reply from the group's leader.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// Not sent: no leader of the group is known.

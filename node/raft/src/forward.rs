@@ -1,7 +1,7 @@
 //! Requests that one node forwards to the leader of a group: the codec of their bodies, and their handler there.
 //!
-//! The bodies are opaque here. They belong to the group's owner, which is the crate that uses the group. The owner on
-//! the leader must stamp a proposal, so this crate can't propose it directly.
+//! The bodies are opaque here. They belong to the group's owner, which is the crate that uses the group. This crate
+//! can't propose a forwarded request itself, because the owner must first stamp it on the leader.
 
 use async_trait::async_trait;
 use bytes::Bytes;

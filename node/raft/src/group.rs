@@ -1,7 +1,8 @@
 //! One raft group on this node, as its users see it.
 //!
-//! Invariants: proposals enter the log in the order of the `propose` calls; a reply means committed and applied here;
-//! an unknown outcome is reported as unknown (retry-under-request-id).
+//! Invariants: proposals enter the log in the order of the `propose` calls. A successful reply means that the entry is
+//! committed and applied here. An outcome that is not known is reported as `Unknown`, never as a refusal
+//! (retry-under-request-id).
 
 use std::future::Future;
 use std::pin::Pin;
@@ -56,7 +57,7 @@ impl Group {
         self.inner.id
     }
 
-    /// Proposes a command for the group's machine. The order of calls is the order in the log; nothing waits here.
+    /// Proposes a command for the group's state machine, without blocking. The order of calls is the order in the log.
     pub fn propose(&self, command: Bytes) -> ProposalReceiver {
         let (reply, receiver) = Reply::channel();
         let send = self.inner.raft.client_write_ff(Command(command), Some(reply));

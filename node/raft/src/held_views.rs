@@ -1,4 +1,4 @@
-//! States that this node keeps pinned for readers on nodes without a replica.
+//! Snapshots of a group's state ("views") that this node pins for readers on nodes without a replica.
 //!
 //! Invariants: at most `VIEWS_HELD_MAX` states are pinned. Pinning a state releases those that were not used for
 //! `VIEW_AGE_MAX`. At the limit it evicts the oldest, so that readers that never close their views can't block others.

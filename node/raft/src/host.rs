@@ -1,8 +1,8 @@
 //! The raft groups of one node: starts them, finds them for peers' messages, stops them.
 //!
-//! Invariants: a group runs at most once; a group with a log or a vote is never bootstrapped again; rows of a replica
-//! are deleted only after the group has committed members without this node; after `shutdown` no task of a group holds
-//! the store.
+//! Invariants: a group runs at most once on a node. A group with a log or a vote is never bootstrapped again. A
+//! replica's rows are deleted only after the group has committed a membership without this node. After `shutdown`, no
+//! task of a group holds the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -123,7 +123,8 @@ pub struct RaftHost {
     store: Store,
     channels: Arc<dyn PeerChannels>,
     groups: Mutex<Groups>,
-    /// The handlers of forwarded requests, by group. Weak: the owners hold groups of this host.
+    /// The handlers of forwarded requests, by group. The references are weak to avoid a cycle, because the handlers
+    /// hold groups of this host.
     handlers: Mutex<BTreeMap<GroupId, Weak<dyn ForwardHandler>>>,
     pub(crate) views: HeldViews,
     /// Set while this node can't stamp writes: it declines the leadership that another voter offers.
@@ -350,7 +351,7 @@ impl RaftHost {
             tokio::spawn(changes).abort_handle(),
             tokio::spawn(restore_preferred_leader).abort_handle(),
         ];
-        // Registered before it starts an election, so that the replies of peers find it.
+        // Register the group (below) before it starts an election, so that messages from peers find it.
         let initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
         let (voters, is_first) = (members.voters(), members.first() == node);
         let founds = origin == Origin::Founded && !initialized;
@@ -418,7 +419,7 @@ impl RaftHost {
     }
 
     /// Sets whether this node accepts the leadership of a group from another voter. A node that can't stamp writes
-    /// declines, and must call `hand_over`. It still starts elections where no other voter does, because reads need a
+    /// declines, and must call `hand_over`. It still starts an election if no other voter does, because reads need a
     /// leader.
     pub fn set_takes_leads(&self, takes: bool) {
         self.declines_leads.store(!takes, Ordering::Relaxed);
@@ -437,7 +438,7 @@ impl RaftHost {
             groups.stopped = true;
             std::mem::take(&mut groups.running)
         };
-        // All at once: each may have to wait for a sync.
+        // Stop the groups concurrently, because each one may have to wait for a disk sync.
         let stops = running.into_iter().filter_map(|(group, running)| Some(running?.stop(group)));
         futures::future::join_all(stops).await;
     }

@@ -1,7 +1,7 @@
 //! The leadership of a group, as a value to watch.
 //!
-//! Invariants: `serving` is true only while this node leads and an entry of its own term is applied (stamps-only-rise);
-//! when the group stops here the value reports no leader and not serving.
+//! Invariants: `serving` is true only while this node leads and has applied an entry of its own term
+//! (stamps-only-rise). After the group stops here, the value reports no leader, and `serving` is false.
 
 use meridian_types::NodeId;
 use openraft::ServerState;

@@ -6,9 +6,9 @@
 //! types is public, so that upgrading or replacing it changes only this crate. This crate does not stamp, batch or
 //! retry proposals: its users do. The on-disk format is in docs/formats/raft-log.md.
 //!
-//! Invariants: the reply to a proposal is sent after its entry is durable on a quorum and applied here; a group whose
-//! store or machine fails stops here and never acknowledges again; openraft's allowance for logs that revert stays off
-//! (rollback-detected).
+//! Invariants: a proposal gets its reply after its entry is durable on a quorum and applied here. If a group's store or
+//! state machine fails, the group stops on this node and acknowledges nothing more. openraft's `allow_log_reversion`
+//! stays off, so a follower whose log went back in time is an error (rollback-detected).
 
 mod copies;
 mod error;

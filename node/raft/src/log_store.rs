@@ -7,9 +7,9 @@
 //! - The log has no hole: entries are removed from its start in one batch with the purged position, or from its end.
 //! - Entries that are read back immediately to be applied come from memory (`recent`). The log's only writer updates
 //!   this cache right after each write.
-//! - The committed position is written with the next append: it need not be exact, because a start continues from the
+//! - The committed position is written with the next append. It need not be exact, because a restart continues from the
 //!   applied position, and a separate write would delay every proposal.
-//! - Rows are removed one by one, so that no range tombstone lies before the log. Only a large removal, as in a
+//! - Rows are removed one by one, so that reads meet no RocksDB range tombstone. Only a large removal, as in a
 //!   follower that got a snapshot, uses a range delete.
 
 use std::convert::Infallible;
@@ -35,8 +35,8 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// If more entries than this are removed, one range tombstone is used instead of single deletes.
 const SINGLE_DELETES_MAX: u64 = 8192;
-/// Entries are read for a peer until they reach this many bytes; one entry is always read. Heartbeats wait behind them
-/// on a slow link, so the limit must be small.
+/// Entries are read for a peer until they reach this many bytes, but at least one is read. The limit is small, because
+/// on a slow link heartbeats queue behind the entries.
 const REPLICATION_BYTES_MAX: usize = 512 << 10;
 
 /// The log of one group. Cheap to clone: readers are clones.

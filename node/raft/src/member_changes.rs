@@ -1,12 +1,11 @@
 //! Changes the members of a group while it runs.
 //!
-//! Each replica knows the target members, and the leader changes the group to match. It adds new nodes as learners,
-//! waits until future voters have the log, changes the voters in one joint change, transfers leadership if it has no
-//! vote itself any more, and removes the nodes that left. Each step is derived from the members that the group has at
-//! that moment, so that the next leader continues after a crash, also in the middle of a joint change. Proposals
-//! continue meanwhile.
+//! Each replica knows the target members, and the leader changes the group to match. It adds new nodes as learners, and
+//! waits until future voters have caught up. It then changes the voters by joint consensus. If it has lost its own
+//! vote, it transfers leadership. Finally it removes the nodes that left. Each step is derived from the group's current
+//! members, so the next leader can continue after a crash, even during a joint change. Proposals continue meanwhile.
 //!
-//! Invariants: a node gets a vote only when it has all but the last few entries; a restarted replica begins no change
+//! Invariants: a node gets a vote only when it has all but the last few entries. A restarted replica begins no change
 //! until it is given the target members again, because the members that it was started with may be outdated.
 
 use std::collections::BTreeSet;

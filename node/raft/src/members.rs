@@ -1,6 +1,6 @@
 //! The members of a group: voters, and learners that hold a copy of its state without a vote.
 //!
-//! Invariants: no node is both; at least one voter.
+//! Invariants: no node is both a voter and a learner. There is at least one voter.
 
 use std::collections::BTreeSet;
 

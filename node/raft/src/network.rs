@@ -1,9 +1,10 @@
 //! Sends raft messages to the other members, over the wire crate's `Raft` service.
 //!
-//! A message is openraft's own type in postcard behind a version byte. It is not stored, and all members of a group run
-//! one protocol version, which the wire crate checks first.
+//! A message is a version byte followed by openraft's own type, encoded with postcard. Messages are never stored. All
+//! members of a group run the same protocol version, which the wire crate checks first.
 //!
-//! Invariants: every call has a deadline; a peer that can't be reached is never counted as having granted anything.
+//! Invariants: every call has a deadline. A failed call is reported as an error, never as a granted vote or an
+//! acknowledgement.
 
 use std::future::Future;
 use std::io;
@@ -173,7 +174,8 @@ impl Connection {
         }
     }
 
-    /// `Unreachable` makes openraft wait before it tries again, `Network` does not.
+    /// Converts a failed call to openraft's error. After `Unreachable`, openraft backs off before it retries. After
+    /// `NetworkError`, it retries at once.
     fn error(&self, action: RPCTypes, timeout: Duration, error: CallError) -> RPCError<TypeConfig> {
         match error {
             CallError::NoAddress => Unreachable::from_string(format!("no address of node {}", self.target)).into(),

@@ -22,8 +22,8 @@ use crate::member_changes::Wanted;
 use crate::network::Network;
 use crate::types::{Raft, TypeConfig};
 
-/// The first voter must have kept up for this many checks, one every heartbeat, before it becomes the leader: a node
-/// that just came back is busy.
+/// The preferred leader must keep up for this many consecutive checks, one per heartbeat, before it gets the
+/// leadership. The delay is needed because a node that has just restarted is still busy.
 const LOOKS: u32 = 20;
 /// The limit of the backoff. Each failed transfer costs the group an election. So if the home did not become the
 /// leader, or soon lost leadership again, the number of checks before the next attempt doubles, up to this limit. It is
@@ -194,8 +194,8 @@ mod tests {
     fn the_home_is_the_heir_if_it_keeps_up_and_then_who_has_most_of_the_log() {
         let [a, b, c, d] = [1, 2, 3, 4].map(NodeId);
         let heirs = Heirs { ready: vec![(70, a), (90, b), (90, c)], behind: vec![d] };
-        assert_eq!(heirs.choose(a, &[]), Some(a), "it is only a few entries behind");
-        assert_eq!(heirs.choose(d, &[]), Some(b), "a home that is behind would hold the group up");
+        assert_eq!(heirs.choose(a, &[]), Some(a), "a home that keeps up must be chosen");
+        assert_eq!(heirs.choose(d, &[]), Some(b), "a lagging home must be skipped");
         assert_eq!(heirs.choose(a, &[a]), Some(b));
         assert_eq!(heirs.choose(a, &[a, b]), Some(c));
         assert_eq!(heirs.choose(d, &[a, b, c]), None);

@@ -1,4 +1,5 @@
-//! The last entries of a group's log in memory, so that applying what was just appended reads nothing back.
+//! Caches the last entries of a group's log, so that newly appended entries are applied without reading them from the
+//! store.
 //!
 //! It does not cache the whole log: a replica that is far behind is served from the store.
 //!
@@ -11,7 +12,7 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// More entries than one group has in flight.
+/// The most cached entries. This is more than one group has in flight.
 const ENTRIES_MAX: usize = 256;
 /// Limit for the bytes of cached commands. It is small because a node has tens of groups.
 const BYTES_MAX: usize = 512 << 10;
@@ -102,7 +103,8 @@ mod tests {
     fn what_does_not_follow_takes_the_place_of_all() {
         let mut recent = RecentEntries::default();
         recent.append((1..4).map(|index| entry(1, index, 10)).collect());
-        recent.append(vec![entry(2, 3, 10)]); // the log was cut and written anew
+        // Index 3 is written again in a new term, as after a truncation of the log.
+        recent.append(vec![entry(2, 3, 10)]);
         assert_eq!((indexes(&recent, 2, 4), recent.get(3, 4).unwrap()[0].log_id), (None, log_id(2, 3)));
         recent.append(vec![entry(2, 9, 10)]);
         assert_eq!((indexes(&recent, 3, 4), indexes(&recent, 9, 10)), (None, Some(vec![9])));

@@ -1,11 +1,11 @@
-//! A linearizable state to read: that of the local replica, or one that is pinned at the leader if this node has no
-//! replica.
+//! A linearizable view of a group's state. It reads the local replica or, if this node has none, a snapshot that is
+//! pinned at the leader.
 //!
-//! Reading is synchronous, as the queries over it are. A read of a remote state blocks the calling thread for a round
-//! trip inside the datacenter. On a runtime worker thread it first moves the other tasks to another thread.
+//! Reading is synchronous, like the queries that use it. A remote read blocks the calling thread for a round trip
+//! inside the datacenter. On a tokio worker thread, it first moves the other tasks to another thread.
 //!
-//! Invariants: one value never mixes two moments; each round trip has a deadline; a state that was released is an
-//! error, never an empty reply.
+//! Invariants: all reads of one view see the same point in time. Each round trip has a deadline. Reading a view that
+//! the leader has released is an error, never an empty result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +80,8 @@ impl RemoteView {
                     .as_ref()
                     .is_some_and(|target| if reverse { row.key[..] > target[..] } else { row.key[..] < target[..] });
                 if ahead {
-                    continue; // the visitor skips it
+                    // The visitor has requested a seek beyond this row.
+                    continue;
                 }
                 target = None;
                 match visit(&row.key, &row.value) {

@@ -4,8 +4,8 @@
 //! them. It does not retry a request whose outcome is unknown. The owner of the request does that, under a request id
 //! (retry-under-request-id).
 //!
-//! Invariants: every call has a deadline; a request is sent to one node at most; a read index is taken after the read
-//! has arrived, and one reply serves all reads that wait for it.
+//! Invariants: every call has a deadline. A forwarded request is sent to at most one node. A read uses only a read
+//! index that was requested after the read arrived. Reads that wait together share one read index.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -238,7 +238,7 @@ impl Route {
                 if let Some(leader) = leader {
                     self.inner.search.lock().next = leader;
                 }
-                // A node that does not lead names the one that does.
+                // Try twice, because the first node may not be the leader. It then names the leader for the second try.
                 for _ in 0..2 {
                     if let Ok(view) = self.open_view().await {
                         return ReadView::There(view);
@@ -253,16 +253,17 @@ impl Route {
         }
     }
 
-    /// Like `read`, but without any request to another node. This works only while this node leads a group and is its
-    /// only member; otherwise the result is `None`. The applied state is then linearizable. No other node can become
-    /// the leader, so no lease is needed, and a proposal is acknowledged only when its effect is visible here. No other
-    /// node applies the log either, so no reader elsewhere can have seen an entry that is committed and not yet applied
-    /// here. A reader at a learner could have, so a group with a learner uses a read index.
+    /// Like `read`, but without any request to another node. Returns `None` unless this node leads the group and is its
+    /// only member. In that case the applied state is linearizable. No other node can become the leader, so no lease is
+    /// needed. A proposal is acknowledged only when its effect is visible here. And no other node applies the log, so
+    /// no reader can have seen an entry that is not yet applied here. With a learner that last point fails, so such a
+    /// group uses a read index.
     pub fn read_at_once(&self) -> Option<ReadView> {
         let group = self.inner.here.as_ref()?;
         let is_alone = || group.is_alone() && self.is_serving();
         let view = is_alone().then(|| group.view());
-        view.filter(|_| is_alone()).map(ReadView::Here) // a group that has stopped meanwhile does not reply
+        // Check again, because the group may have stopped or gained a member while the view was taken.
+        view.filter(|_| is_alone()).map(ReadView::Here)
     }
 
     async fn try_read(&self, until: Instant) -> Result<ReadView, ReadError> {

@@ -1,8 +1,8 @@
 //! Receives raft messages from the other members.
 //!
-//! Invariants: a message of another cluster, datacenter or node id is refused before it is decoded (a wiped node comes
-//! back under a new id); the reply for a group that does not run here is NOT_FOUND, so that the sender waits; read and
-//! proposal requests from other nodes are executed only by the leader, or refused with the name of the leader.
+//! Invariants: A message for another cluster, datacenter or node id is refused before it is decoded. This matters
+//! because a wiped node comes back under a new id. A group that does not run here replies NOT_FOUND, so that the sender
+//! waits. Only the leader executes reads and proposals from other nodes; a follower refuses them and names the leader.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ use crate::snapshot::{SnapshotData, SnapshotError, SnapshotHead};
 use crate::state::applied_in;
 use crate::types::Raft;
 
-/// Bytes of rows in one reply; the row that crosses the limit is sent whole.
+/// The target size of the rows in one reply, in bytes. The row that crosses the limit is sent whole.
 const ROWS_SIZE_TARGET: usize = 1 << 20;
 
 /// Serves a host's groups to the other nodes.
@@ -120,7 +120,7 @@ impl RaftRpc for RaftService {
             }
             MessageKind::Members => match committed_members(&raft).await {
                 Some(members) => Ok(reply(&members)),
-                None => Err(Status::failed_precondition("this node does not lead the group, or its members change")),
+                None => Err(Status::failed_precondition("this node does not lead the group, or members are changing")),
             },
             MessageKind::Unspecified => Err(malformed(format!("raft message of kind {}", message.kind))),
         }
@@ -160,7 +160,7 @@ impl RaftRpc for RaftService {
         self.host.check(&shown, request.caller.as_ref(), request.to)?;
         self.group(request.group)?;
         let handler = self.host.handler(GroupId(request.group));
-        let handler = handler.ok_or_else(|| Status::not_found("the group's owner is not started here"))?;
+        let handler = handler.ok_or_else(|| Status::not_found("the group's request handler has not started here"))?;
         let body = handler.handle(request.body).await.map_err(malformed)?;
         // The index is read from the state after the handler has replied, so it covers all effects of the request.
         // openraft's metrics are updated later.
@@ -193,7 +193,7 @@ impl RaftRpc for RaftService {
         if let Some(read) = request.read {
             let view =
                 self.host.views.get(reader, id).ok_or_else(|| Status::not_found("the view has been released"))?;
-            // Scans cost milliseconds, and more when they wait for the disk.
+            // Use a blocking thread, because a scan takes milliseconds, or longer if it waits for the disk.
             let rows = tokio::task::spawn_blocking(move || read_rows(&view, read)).await;
             reply = rows.map_err(stopped)?.map_err(stopped)?;
         }

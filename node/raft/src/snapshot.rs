@@ -2,8 +2,8 @@
 //!
 //! The sender reads from a point-in-time view of the store, so the group keeps running. The state is sent in parts of
 //! up to 4 MiB, each with its own deadline and checksum; each part begins after the last key that the member has
-//! received (`copies`). The receiver writes the rows beside its own state (`Installation`) and switches to them when
-//! the last part has arrived.
+//! received (see the module `copies`). The receiver writes the rows beside its own state (`Installation`) and switches
+//! to them when the last part has arrived.
 //!
 //! ```text
 //! meta    record GroupSnapshot v1: vote, last applied log id, membership

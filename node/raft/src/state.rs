@@ -64,7 +64,7 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// `hold` is dropped with the state machine, so that a host knows when the store is free.
+    /// `hold` is dropped together with the state machine. This tells the `RaftHost` that the store is no longer in use.
     pub(crate) fn open(
         store: Store,
         group: GroupId,
@@ -122,7 +122,7 @@ fn held(checkpoint: Checkpoint) -> HeldSnapshot {
     Snapshot { meta: checkpoint.meta.clone(), snapshot: SnapshotData::Held(checkpoint) }
 }
 
-/// Wraps a view as a snapshot.
+/// Wraps a view of the store as an openraft snapshot.
 fn snapshot(view: GroupView) -> io::Result<HeldSnapshot> {
     let applied = applied_in(&view)?;
     let meta = SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership };
@@ -185,7 +185,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<HeldSnapshot>, io::Error> {
-        // A copy that was interrupted continues from the same state.
+        // Reuse the snapshot that is being sent, so that an interrupted transfer can resume.
         if let Some(checkpoint) = self.copies.checkpoint() {
             return Ok(Some(held(checkpoint)));
         }

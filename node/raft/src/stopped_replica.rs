@@ -1,7 +1,7 @@
 //! Inspects the replica of a group on a stopped node, and restarts the group from that replica alone.
 //!
-//! Only for a group that has lost its majority permanently (`explicit-restart`). Every entry in the log is then treated
-//! as committed, because any of them may have reached a majority and been acknowledged to a client.
+//! Use this only for a group that has lost its majority permanently (`explicit-restart`). Every entry in the log is
+//! then treated as committed, because any of them may have reached a majority and been acknowledged to a client.
 //!
 //! Invariants: nothing is written before `restart`, which adds all its writes to the caller's batch. Afterwards this
 //! node is the only member of the group, and the log is empty. Future members receive the state as a snapshot.
@@ -90,7 +90,8 @@ impl StoppedReplica {
         let last = self.log.last().map(|entry| entry.log_id).or(self.applied);
         let voted = self.vote.as_ref().map_or(0, |vote| vote.leader_id.term);
         let term = last.map_or(0, |last| last.leader_id.term).max(voted) + 1;
-        // As if this node had been elected and had changed the members, and then stood for election again.
+        // Write the state that would result if this node had won an election, had made itself the only member, and had
+        // then started another election.
         let id = log_id(term, last.map_or(0, |last| last.index + 1));
         let member = u64::from(node.0);
         let membership = Membership::new_with_defaults(vec![BTreeSet::from([member])], []);

@@ -1,11 +1,11 @@
 //! Keeps the raft log small.
 //!
-//! openraft's own policy is off, because it trims entries that a member still needs. A log is trimmed once enough
-//! entries or bytes have been appended since the last trim. An entry can be 3 MiB, so a limit on the number of entries
-//! alone would let the log grow to gigabytes. openraft trims only what a snapshot covers. Our snapshot is only a handle
-//! and costs nothing.
+//! openraft's own trim policy is disabled, because it trims entries that a member still needs. A log is trimmed once
+//! enough entries or bytes have been appended since the last trim. An entry can be 3 MiB, so a limit on the number of
+//! entries alone would let the log grow to gigabytes. openraft trims only what a snapshot covers. So each trim first
+//! takes a snapshot, which is cheap because it is only a view of the store.
 //!
-//! Invariants: if a member responds or is being sent a copy, the entries that it needs are kept until they reach
+//! Invariants: if a member responds or is being sent a snapshot, the entries that it needs are kept until they reach
 //! `HELD_BYTES_MAX`. The leader asks the other voters to keep them too. The task does not wake while the group is idle.
 
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const ENTRIES_KEPT: u64 = 64;
 /// While entries are held for a member, the trim is retried this often, and the other voters are asked again to hold
 /// them.
 const HELD_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum bytes of log that are held for a member. A member that needs more is sent another copy.
+/// Maximum bytes of log that are held for a member. A member that needs more is sent a new snapshot.
 const HELD_BYTES_MAX: u64 = 4 << 30;
 
 /// When a log is trimmed.
@@ -145,7 +145,7 @@ struct Followers {
 }
 
 impl Followers {
-    /// `None` where another node leads.
+    /// Returns `None` if this node is not the leader.
     fn of(raft: &Raft, heartbeat: Duration) -> Option<Self> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();

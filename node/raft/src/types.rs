@@ -29,7 +29,7 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Command, u64, ()>;
     type Entry = openraft::Entry<CommittedLeaderId<u64>, Self::Payload>;
-    #[allow(deprecated)] // the new path is in another crate, which would become a direct dependency
+    #[allow(deprecated)] // the replacement would need a direct dependency on another crate
     type AsyncRuntime = openraft::impls::TokioRuntime;
     type Responder<T>
         = Reply<T>

@@ -1,8 +1,8 @@
 //! Holds a response until other datacenters have confirmed the write (remote-ack-needs-bytes).
 //!
-//! Invariants: only a datacenter's own report of its watermarks counts as its confirmation; calls that arrive while the
-//! closed timestamp is being advanced share the next advance, so that many waiting writes cause few of them; nothing
-//! waits longer than `remote_ack_wait`, except for the grace period of the last request.
+//! Invariants: A datacenter confirms a write only by reporting its own watermarks. Calls that arrive while the closed
+//! timestamp is being advanced share the next advance, so many waiting writes cause few advances. No call waits longer
+//! than `remote_ack_wait`, plus the grace period of its last request.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ impl Replication {
         let closing = async {
             let _ = tokio::time::timeout_at(until, close_through(inner, through)).await;
         };
-        // A broken link may recover within the limit.
+        // Also call datacenters whose link is down, because the link may recover before the deadline.
         let called = inner.sources.all().into_iter();
         let called = called.filter(|source| among.is_none_or(|among| among.contains(&source.id())));
         let waits = called.map(|source| async move {
@@ -89,7 +89,7 @@ async fn close_through(inner: &Inner, through: Timestamp) {
     }
     match inner.close_now().await {
         Ok(now) => *closed = now,
-        // The periodic closing continues, and the wait has its limit.
+        // This is not fatal: the periodic closing will advance the timestamp, and the caller has a deadline.
         Err(error) => tracing::debug!(%error, "can't advance the closed timestamp for a remote acknowledgement"),
     }
 }

@@ -1,7 +1,8 @@
-//! The concurrent writes that lost, combined from the records of all datacenters: the same list from every region.
+//! Lists the writes that lost against a concurrent write. The records of all datacenters are merged, so every region
+//! returns the same list.
 //!
-//! A loser is recorded only in datacenters where it meets its winner. A datacenter that receives the two in one batch,
-//! or only the winner, has nothing to record. So every member is queried, and unreachable ones are named.
+//! A loser is recorded only in a datacenter that compares it with its winner. A datacenter that receives the two in one
+//! batch, or only the winner, has nothing to record. So every member is queried, and unreachable ones are named.
 //!
 //! Invariants: ordered by the loser's stamp, oldest first; if a loser has several records, the one with the greatest
 //! winner is shown, so that the result does not depend on which datacenter is queried.
@@ -43,7 +44,7 @@ impl Merged {
             match self.found.get(&place) {
                 Some((known, _)) if *known >= winner => {}
                 known => {
-                    // Only the records of this datacenter have a restore id.
+                    // Keep the restore id of the record that is replaced, because only local records have one.
                     let restore_id = conflict.restore_id.clone().or_else(|| known?.1.restore_id.clone());
                     self.found.insert(place, (winner, Conflict { restore_id, ..conflict }));
                 }
@@ -171,7 +172,7 @@ impl Replication {
         Ok((conflicts.collect::<Result<Vec<_>, String>>()?, reply.more))
     }
 
-    /// The stamp that was shown as `at`; None if its datacenter is unknown.
+    /// Converts `at` back to a stamp. Returns `None` if its datacenter is unknown.
     fn stamp_of(&self, at: &WrittenAt) -> Option<Stamp> {
         let inner = &self.inner;
         let own = (inner.config.datacenter_name.to_string() == at.datacenter).then(|| inner.own());

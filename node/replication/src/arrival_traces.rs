@@ -64,7 +64,7 @@ impl ArrivalTraces {
 pub(crate) struct Arrivals(Vec<(Span, Timestamp)>);
 
 impl Arrivals {
-    /// The batch is applied: ends its spans, and begins those of the bytes.
+    /// Call this when the batch is applied. Ends its spans, and begins a "bytes arrive" span for each write.
     pub fn applied(self, inner: &Arc<Inner>, source: &Arc<Source>) {
         for (span, written) in self.0 {
             let Ok(place) = Arc::clone(&inner.arrival_traces.places).try_acquire_owned() else { continue };
@@ -84,7 +84,7 @@ impl Arrivals {
         }
     }
 
-    /// The batch could not be applied now.
+    /// Marks the spans as failed, because the batch could not be applied.
     pub fn failed(self, reason: &str) {
         self.0.into_iter().for_each(|(mut span, _)| span.fail(reason));
     }

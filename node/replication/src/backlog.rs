@@ -1,4 +1,4 @@
-//! `replication backlog`: which writes have not arrived in a datacenter, by key, the oldest first.
+//! Implements `replication backlog`, which lists the writes that a datacenter has not received yet, oldest first.
 //!
 //! The destination's own report gives its position (status-from-destination). The local logs list the writes after that
 //! position. Every datacenter keeps the logs of all origins, so any datacenter can be queried. Each node lists the
@@ -42,7 +42,7 @@ pub struct BacklogPage {
     pub next: Option<String>,
     /// The destination does not respond. The page shows what was missing there when it last reported.
     pub stale: bool,
-    /// Nodes whose partitions are left out, with the reasons.
+    /// The nodes that did not respond, with the reasons. The page omits their partitions.
     pub silent: Vec<String>,
 }
 
@@ -54,7 +54,8 @@ pub struct MissingWrite {
     pub bucket: Option<String>,
     /// For a catalog change, the name of the bucket, user, group or datacenter.
     pub key: String,
-    /// Where and when it was written; milliseconds since the Unix epoch, and the raw timestamp.
+    /// The datacenter that accepted the write. The next two fields give the time of the write, in milliseconds since
+    /// the Unix epoch and as a raw timestamp.
     pub written_in: String,
     pub written_ms: u64,
     pub timestamp: u64,

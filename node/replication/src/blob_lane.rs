@@ -1,15 +1,15 @@
 //! The blob lane: one task per source datacenter polls the source's list of volumes, and starts fetching those that
 //! this datacenter mirrors.
 //!
-//! `replicator::DataWatermark` decides what counts for W_data; `mirror_fetch` fetches the bytes. Chunks are transferred
-//! when they are written, not when their object commits. After a restart a mirror continues at the durable length of
-//! its file.
+//! W_data is the time up to which this datacenter has both the metadata and the bytes of the source's writes.
+//! `replicator::DataWatermark` computes it, and `mirror_fetch` fetches the bytes. Chunks are transferred when they are
+//! written, not when their object commits. After a restart a mirror continues at the durable length of its file.
 //!
 //! While the source does not respond, another member lists its volumes and serves the bytes (`relay`).
 //!
-//! Invariants: one fetch per volume; a mirror that can't be created is shown and retried, and delays no other; if the
-//! source reports fewer bytes than the mirror had before the request, the source went back in time, and W_data does not
-//! advance (seal-keeps-acknowledged, closed-before-watermark).
+//! Invariants: Each volume has at most one fetch. A mirror that can't be created is shown in the status and retried,
+//! and does not delay other mirrors. If the source reports fewer bytes than the mirror had before the request, the
+//! source's disk went back in time, and W_data does not advance (seal-keeps-acknowledged, closed-before-watermark).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -139,7 +139,7 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
                             start_fetch(&inner, &source, &targets, &mut fetches, volume);
                         }
                         if is_adopted {
-                            tokio::time::sleep(ADOPTED_PAUSE).await; // nothing new is written there
+                            tokio::time::sleep(ADOPTED_PAUSE).await; // a forgotten datacenter writes nothing new
                         }
                         continue;
                     }
@@ -163,7 +163,7 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
     }
 }
 
-/// Keeps the cluster map that a source has sent, so that its new nodes are found.
+/// Stores the cluster map that a source has sent, so that this datacenter learns of the source's new nodes.
 fn take_map(inner: &Arc<Inner>, source: &Source, tasks: &mut JoinSet<()>, bytes: &[u8]) {
     if bytes.is_empty() {
         return;
@@ -197,7 +197,8 @@ async fn take_report(
     // A relay also names mirrors that the source has not reported since its start.
     let listed = reply.volumes.iter().filter(|info| !is_relayed || !info.unreported);
     let mut volumes = listed.map(check).collect::<Result<Vec<_>, String>>()?;
-    let mirror_moves = inner.control.mirror_moves(source.id()); // before the mirrors are read
+    // Read the count of mirror moves before the assignments of the mirrors, so that it is never newer than they are.
+    let mirror_moves = inner.control.mirror_moves(source.id());
     let unassigned = share_mirrors(inner, &mut volumes).await?;
     let (mut made, mut failed) = (Vec::new(), BTreeMap::new());
     for volume in volumes.iter().filter(|volume| volume.mirrored_here && inner.volumes.state(volume.id).is_none()) {
@@ -228,20 +229,24 @@ async fn take_report(
             facts.primaries.extend(volumes.iter().map(|volume| (volume.id, volume.primary)));
         }
         if facts.watermark.begins_mirrors(&report) {
-            // This node's W_data did not cover the new mirror (closed-before-watermark). With several nodes it restarts
-            // from zero, because the former holder's file is deleted when this node's W_data reaches the datacenter's
-            // committed watermark (`old-mirror-counts`). A single node had all committed data, and still has it.
+            // This node's W_data did not cover the new mirror, so it must restart (closed-before-watermark). With
+            // several nodes, it restarts from zero. The reason is that the former holder deletes its file as soon as
+            // this node's W_data reaches the datacenter's committed watermark (`old-mirror-counts`). A single node
+            // restarts from the committed watermark, because it still has all data up to there.
             let mut committed = inner.control.watermarks().into_iter().filter(|_| inner.siblings.is_empty());
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
         }
         if sealed_known != reply.sealed_token {
-            facts.mirror_moves = mirror_moves; // else a mirror that was moved here may not be listed
+            // Record the count only for a full list. A list without the sealed volumes may omit a mirror that was moved
+            // here.
+            facts.mirror_moves = mirror_moves;
         }
         facts.watermark.report(&report);
         for volume in volumes.iter().filter(|volume| volume.mirrored_here && !volume.unreported) {
-            // Only the primary knows the committed length: another node's information may be older than what is here.
-            // After a power failure not even the primary knows that length until its secondaries have responded.
+            // Only the primary knows the committed length. Another node may report a length that the local mirror has
+            // already passed. After a power failure not even the primary knows that length until its secondaries have
+            // responded.
             let knows = asked == Some(volume.primary) && !volume.unsettled;
             let had = if knows { had.get(&volume.id).copied().unwrap_or(0) } else { 0 };
             take_mirror_state(inner, facts, volume, had);

@@ -53,8 +53,8 @@ pub struct PeerReports {
     pub is_remembered_here: bool,
     /// The disks of the other nodes of its datacenter that have responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
-    /// The incarnations under which these nodes have founded the datacenter again, and the versions of its cluster map
-    /// that they know; 0 for none.
+    /// For each sibling that has founded the datacenter again, the incarnation that it used. `map_versions` holds the
+    /// version of the cluster map that each sibling knows, or 0 if it has none.
     pub foundings: BTreeMap<NodeId, Incarnation>,
     pub map_versions: BTreeMap<NodeId, u64>,
     /// The newest cluster map of its datacenter that any node has.
@@ -69,13 +69,14 @@ pub struct PeerReports {
 
 impl PeerReports {
     /// Returns the remembered boot if it shows that this node's disk went back in time or was replaced
-    /// (rollback-detected). The boot counter is incremented on disk before it is sent to any peer, so no peer can
-    /// otherwise know a later boot.
+    /// (rollback-detected). The boot counter is incremented on disk before it is sent to any peer. So a peer can know
+    /// this boot or a later one only if the disk has lost an increment.
     pub fn went_back(&self, boot_counter: u64, disk: DiskState) -> Option<RememberedBoot> {
         self.remembered.filter(|remembered| disk == DiskState::Unused || remembered.boot_counter >= boot_counter)
     }
 
-    /// Adds the results of an earlier round of queries. They remain valid while the nodes that sent them are silent.
+    /// Adds the results of an earlier round of queries. They remain valid even if the nodes that sent them no longer
+    /// respond.
     pub fn add_earlier(&mut self, earlier: &PeerReports) {
         self.incarnation = self.incarnation.max(earlier.incarnation);
         earlier.remembered.into_iter().for_each(|boot| self.remember(boot));
@@ -87,7 +88,7 @@ impl PeerReports {
         known.incarnation = known.incarnation.max(boot.incarnation);
     }
 
-    /// Returns the version of the map.
+    /// Keeps the encoded cluster map if it is the newest so far. Returns its version, or 0 if it is not usable.
     fn take_map(&mut self, own: DatacenterId, bytes: &[u8]) -> u64 {
         if bytes.is_empty() {
             return 0;
@@ -135,7 +136,8 @@ impl PeerReports {
 }
 
 /// Queries every other datacenter and every other node of this one, for at most `QUERY_WAIT_MAX`. Compares `clock` with
-/// their clocks. If most of them disagree, `clock` issues no stamps until they agree. `disk` is this node's own.
+/// their clocks. If most of them disagree, `clock` issues no stamps until they agree. `disk` is the state of this
+/// node's disk.
 ///
 /// # Errors
 /// The configuration of a peer is not usable. A peer that does not respond is not an error.
@@ -210,8 +212,8 @@ struct Response {
     sibling: Option<NodeId>,
 }
 
-/// The reply of the first of `nodes` that sends one. If this node's disk is empty, the others are queried once, too:
-/// one of them may remember more, and all must learn that a disk was lost.
+/// Queries `nodes` in turn until one replies. If this node's disk is unused, also queries each remaining node once. One
+/// of them may remember a later boot, and all must learn that a disk was lost.
 async fn ask(
     (config, identity, clock, disk): (&ReplicationConfig, &Identity, &HybridClock, DiskState),
     datacenter: &DatacenterName,

@@ -1,5 +1,5 @@
-//! Fetches bulk bytes from one peer node: HTTP/1.1 bodies with Content-Length over the cluster's mutual TLS, because
-//! they cost a quarter of what gRPC streams do.
+//! Fetches bulk bytes from one peer node over the cluster's mutual TLS. It uses HTTP/1.1 bodies with Content-Length,
+//! because they cost a quarter as much as gRPC streams.
 //!
 //! Invariants: at most `BULK_CONNECTIONS_MAX` connections per node; every request has a deadline; a body longer than
 //! requested is refused, never buffered.
@@ -71,7 +71,8 @@ struct Wanted<'a> {
     partial_is_useful: bool,
 }
 
-/// How long a node may take to begin its response: it only reads its disk. This detects a cut link.
+/// How long a node may take to begin its response. The node only has to read its disk, so a longer delay indicates a
+/// broken link.
 const HEAD_MAX: Duration = Duration::from_secs(3);
 /// How long a body may make no progress.
 const STALL_MAX: Duration = Duration::from_secs(10);
@@ -111,8 +112,8 @@ impl BulkClient {
         self.fetch(wanted, deadline).await.map(drop)
     }
 
-    /// GETs a range of a volume. The node may wait as long as `path` requests. If the body stalls after some bytes,
-    /// those are returned.
+    /// GETs a range of a volume. `wait` is the time that `path` allows the node to wait for new bytes. If the body
+    /// stalls after some bytes, those are returned.
     pub async fn get_range(
         &self,
         path: &str,
@@ -131,7 +132,7 @@ impl BulkClient {
             let mut connection = self.connection().await?;
             let (range, whole) = self.exchange(&mut connection, wanted).await?;
             if whole && !connection.is_closed() {
-                self.idle.lock().push(connection); // bounded by the permits
+                self.idle.lock().push(connection); // the permits limit the size of this pool
             }
             Ok(range)
         };
@@ -155,7 +156,7 @@ impl BulkClient {
         self.dial().await
     }
 
-    /// A new connection, for requests with bodies of this kind.
+    /// Opens a new connection for requests with bodies of type `B`.
     pub(crate) async fn dial<B>(&self) -> Result<SendRequest<B>, BulkError>
     where
         B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,

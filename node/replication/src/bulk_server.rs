@@ -1,4 +1,5 @@
-//! The bulk port: needles for proxied reads and ranges of volumes for mirrors, for nodes of the cluster only.
+//! The bulk port serves needles for proxied reads, and ranges of volumes for mirrors. Only nodes of the cluster may
+//! connect.
 //!
 //! ```text
 //! GET /v1/needle/FID?from=N&to=N             bytes of a needle's data, verified before they are sent
@@ -8,7 +9,7 @@
 //! GET /v1/volume/ID/GENERATION?offset=N&length=N[&wait_ms=N]   bytes of the volume's file below its committed length
 //!                                            (committed-bytes-only); at that length it waits for
 //!                                            more, and may return an empty body
-//! GET /v1/deletes/ID/GENERATION?skip=N       the deleted needles of the volume's file, behind the first N
+//! GET /v1/deletes/ID/GENERATION?skip=N       the deleted needles of the volume's file, after the first N
 //! GET /v1/delete-counts?known=N              how many deletes each volume of this datacenter has on this node: a token
 //!                                            (u64), then, unless it is N, volume and generation (u32 each) and count
 //!                                            (u64) of each, little-endian
@@ -18,8 +19,9 @@
 //!
 //! The response to a range names the volume's committed length in `meridian-committed`.
 //!
-//! The port serves only what this node stores: a proxied request is never proxied again. 404: not here. 409: another
-//! generation of the file. 416: beyond the committed length. 503: anything else, with the reason as text.
+//! The port serves only what this node stores: a proxied request is never proxied again. It returns 404 if the data is
+//! not on this node, 409 if the file has another generation, and 416 for an offset beyond the committed length. Any
+//! other failure is 503, with the reason as text.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -57,7 +59,7 @@ const CONNECTIONS_MAX: usize = 256 + FORWARDED_MAX;
 /// The most forwarded requests of other datacenters' clients served at once. They do not use up the connections for
 /// replicas and mirrors.
 const FORWARDED_MAX: usize = 2048;
-/// The most unsent bytes of a response before more are read.
+/// The maximum number of response bytes that are buffered for a connection.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// How long a connection may take to send a request's head.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -430,7 +432,7 @@ mod tests {
         assert!(!is_prefix(&Bytes::from_static(b"abc"), 4));
     }
 
-    /// The response of a port with `slots` slots, and the slots.
+    /// Sends a request to a port that allows `slots` forwarded requests. Returns the response and the port's semaphore.
     async fn ask(path: &str, slots: usize, gateway: ForwardHandler) -> (Response<Incoming>, Arc<Semaphore>) {
         let slots = Arc::new(Semaphore::new(slots));
         let (near, far) = tokio::io::duplex(64 << 10);

@@ -1,8 +1,8 @@
 //! Names the catalog changes that a datacenter is missing, to explain why, for example, a bucket does not exist there
 //! yet.
 //!
-//! The changes are read from this node's own copy of the logs and the other datacenter's report. Invariant: it names
-//! only changes that this node has itself; the positions give the number of missing changes.
+//! The changes are read from this node's own copy of the logs and the other datacenter's report. Invariant: only
+//! changes that this node has are named. The number of missing changes comes from the log positions instead.
 
 use meridian_index::{IndexError, Mutation, queries};
 use meridian_replicator::LogEntry;
@@ -55,7 +55,7 @@ fn entries_after(
     } else {
         queries::cursor(catalog, origin)?.position
     };
-    // Only the newest ones: a datacenter that was disconnected for long is missing thousands.
+    // Read only the newest entries, because a datacenter may be missing thousands after a long disconnection.
     let from = through.next().max(Sequence(last.sequence.0.saturating_sub(NAMED_MAX as u64 - 1)));
     let entries = queries::log_entries(catalog, origin, last.incarnation, from, NAMED_MAX, usize::MAX)?;
     Ok(entries.iter().filter_map(|entry| LogEntry::decode(entry).ok()).collect())

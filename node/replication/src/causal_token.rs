@@ -14,13 +14,14 @@ use crate::error::reason_of;
 use crate::service::await_watermark;
 
 /// # Errors
-/// `NotFound` for a datacenter that is not a member, `Unreachable` with the link that is behind.
+/// `NotFound` for a datacenter that is not a member, `Unreachable` for one whose writes do not arrive in time.
 pub(crate) async fn await_seen(inner: &Inner, wanted: &CausalToken) -> Result<(), RemoteError> {
     let bound = inner.config.limits.session_wait;
-    // Every read in this datacenter sees what the datacenter acknowledged.
+    // Skip this datacenter's own stamp, because every local read already sees all locally acknowledged writes.
     let others = wanted.iter().filter(|(origin, _)| *origin != inner.own());
     let waits = others.map(|(origin, through)| async move {
-        // Everything that any survivor has from a lost datacenter is already here, and the rest will never arrive.
+        // Do not wait for a lost datacenter. Everything that any survivor has from it is already here, and the rest
+        // will never arrive.
         let is_gone = origin.get() == FALL_BACK_DATACENTER || inner.departures.adopted.contains(origin);
         if is_gone || inner.departures.is_given_up(origin) {
             return Ok(());

@@ -27,7 +27,8 @@ impl Inner {
     pub async fn close_now(&self) -> Result<Timestamp, ReplicationError> {
         let datacenter = self.own();
         let own = self.clock.next_waiting().await?;
-        // Another node's clock may be ahead, and its stamps were acknowledged as well.
+        // Take the latest clock of all nodes here. Another node's clock may be ahead, and "now" must also cover the
+        // writes that this other node acknowledged.
         let now = self.query_siblings(Timestamp::ZERO).await.into_iter().fold(own, Timestamp::max);
         self.clock.observe(now);
         self.close_own_volumes(now);
@@ -57,7 +58,8 @@ impl Inner {
             match call(deadline, request, |request| async move { client.close_node(request).await }).await {
                 Ok(reply) => Some(Timestamp::from_raw(reply.timestamp)),
                 Err(status) => {
-                    // Other nodes now lead its groups, and their clocks include what they applied.
+                    // The silent node's clock can be ignored. Other nodes now lead its groups, and their clocks are
+                    // past every write that they applied.
                     tracing::debug!(node = %sibling.name, reason = reason_of(&status), "can't close a node's volumes");
                     None
                 }
@@ -72,16 +74,17 @@ impl Inner {
 /// writes.
 pub(crate) async fn close_periodically(inner: Arc<Inner>) {
     let limits = &inner.config.limits;
-    // A volume that is sealed meanwhile changes this total too.
+    // A change of this total counts as activity. Sealing a volume changes the total too.
     let mut bytes = inner.volumes.growing_bytes();
     let mut closed_at = Instant::now();
     loop {
         tokio::time::sleep(limits.close_interval).await;
         if inner.sources.is_empty() {
-            continue; // no other datacenter waits for it
+            continue; // no other datacenter needs a closed timestamp
         }
         let bytes_now = inner.volumes.growing_bytes();
-        // W_data is the minimum over all nodes: an idle node would look like lag, and writers would be slowed for it.
+        // Also close when only other nodes have written. W_data is the minimum over all nodes, so an idle node would
+        // appear as lag, and writers would be slowed.
         let others_moved = inner.siblings_moved.swap(false, Ordering::Relaxed);
         // Keep closing while writers are delayed. They wait for the destination's next report, and it reports only when
         // it receives news.

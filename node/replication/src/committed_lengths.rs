@@ -2,8 +2,8 @@
 //! and what the mirrors hold. They are checked before a volume is sealed at a replica's length.
 //!
 //! Invariants: every length was committed at some time, because mirrors accept nothing else (committed-bytes-only);
-//! each datacenter has `RESPONSE_WAIT` to respond. After that its mirror is ignored, which is no worse than a mirror
-//! that lags behind.
+//! a datacenter that does not respond within `RESPONSE_WAIT` is ignored, which is no worse than a mirror that lags
+//! behind.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -101,8 +101,8 @@ impl MirrorReader for Known {
 }
 
 impl Known {
-    /// Returns the first response with any bytes. Mirrors differ in length, depending on the progress of their
-    /// datacenters.
+    /// Tries the mirrors in turn and returns the first non-empty response. A mirror that lags behind may not have the
+    /// requested bytes yet.
     async fn read(&self, volume: VolumeId, path: &str, size_max: usize) -> Result<Bytes, String> {
         let inner = self.0.upgrade().ok_or("this node is stopping")?;
         let record = inner.control.volume(volume).ok_or("it is not registered")?;

@@ -46,7 +46,7 @@ pub struct NodeComparison {
     /// The last complete cycle, in milliseconds since the Unix epoch.
     pub last_began_ms: Option<u64>,
     pub last_ended_ms: Option<u64>,
-    /// Since the node started.
+    /// This counter and the next three cover the time since the node started.
     pub rows: u64,
     pub needles: u64,
     pub found: u64,
@@ -109,7 +109,7 @@ pub struct ComparisonRun {
     pub failed: Vec<String>,
 }
 
-/// Compares everything now.
+/// A request to compare all partitions and mirrors now.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CompareRequest {
@@ -147,7 +147,7 @@ impl ComparisonState {
         self.wake.notify_one();
     }
 
-    /// When the last complete cycle ended, 0 for never, and the number of differences that are left.
+    /// When the last complete cycle ended, 0 for never, and the number of differences that are not repaired.
     pub fn totals(&self) -> (u64, u64) {
         let shared = self.shared.lock();
         let left = shared.differences.iter().filter(|difference| !difference.repaired).count();

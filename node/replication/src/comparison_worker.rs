@@ -182,7 +182,7 @@ impl Worker {
                 self.inner().comparison.shared.lock().listing.waits_for =
                     compared.as_ref().err().cloned().unwrap_or_default();
                 if compared.is_err() {
-                    return LOOK_INTERVAL; // its turn comes again
+                    return LOOK_INTERVAL; // the same subject is retried then
                 }
                 self.cycle.after = Some(subject);
             }
@@ -221,7 +221,8 @@ impl Worker {
                 return;
             };
             let (began_ms, subjects) = (self.now_ms(), self.subjects());
-            // Another request may have replaced this one.
+            // `update` changes the listed run. It does nothing and returns false if a newer request has replaced this
+            // one.
             let update = |change: &mut dyn FnMut(&mut crate::comparison::ComparisonRun)| {
                 let mut shared = self.inner().comparison.shared.lock();
                 let is_current = shared.requested.is_some_and(|(at, _)| at == began);
@@ -271,8 +272,8 @@ impl Worker {
         }
     }
 
-    /// The datacenters to compare with, in the order in which they are tried. Each cycle begins with a different
-    /// datacenter, which is the same for all nodes.
+    /// The datacenters to compare with, in the order in which they are tried. The first datacenter changes with each
+    /// cycle, and all nodes here choose the same one.
     fn partners(&self, with: Option<DatacenterId>) -> Vec<Arc<Source>> {
         let inner = self.inner();
         let mut sources = inner.sources.all();

@@ -30,7 +30,8 @@ pub struct ReplicationConfig {
     pub cluster_name: String,
     pub datacenter_name: DatacenterName,
     pub boot_counter: u64,
-    /// This datacenter was added to a running cluster: until its catalog says otherwise, it is joining.
+    /// Whether this datacenter was added to a running cluster. If so, its state is `joining` until the catalog has a
+    /// row for it.
     pub joins: bool,
     pub peers: Vec<PeerDatacenter>,
     /// The other nodes of this datacenter.
@@ -65,15 +66,17 @@ pub struct ReplicationLimits {
     /// First and longest pause after a failed call.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
-    /// Size of one fetched range of a mirror: two full chunks with their headers, so that none is fetched twice.
+    /// The size of one fetched range of a mirror. It fits two full chunks with their headers, so that no chunk is
+    /// fetched twice.
     pub mirror_range_bytes: usize,
     /// Bytes of ranges in flight on one link.
     pub link_bytes_max: usize,
     /// Bytes per second of both lanes on one link; `None` for no limit.
     pub link_bytes_per_second_max: Option<u64>,
-    /// A larger log is cut while a datacenter that needs it is away.
+    /// The size above which a replication log is truncated, even though an unreachable datacenter still needs it.
     pub log_retain_bytes: u64,
-    /// A write that takes longer fails: its bytes may have been deleted.
+    /// The maximum duration of a write. A slower write fails, because its bytes may already have been deleted as
+    /// unused.
     pub write_max: Duration,
     /// The maximum number of requests that wait at the source for bytes that are not written yet. Must be below
     /// `BULK_CONNECTIONS_MAX`.

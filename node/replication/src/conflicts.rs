@@ -24,7 +24,7 @@ pub struct Conflict {
     pub lost_etag: Option<String>,
     pub loser: WrittenAt,
     pub winner: WrittenAt,
-    /// Names the lost write in a `RestoreRequest`; `None` if it is not kept.
+    /// Names the lost write in a `RestoreRequest`; `None` if the write can no longer be restored.
     #[serde(default)]
     pub restore_id: Option<String>,
 }
@@ -166,7 +166,7 @@ impl Replication {
         }
     }
 
-    /// Each row has a flag that says whether its loser is kept.
+    /// Converts rows to their API form. The flag of each row says whether its loser can still be restored.
     fn shown(&self, rows: Vec<(ConflictRow, bool)>, catalog: &ReadView) -> Result<Vec<Conflict>, ReplicationError> {
         let written = |stamp: Stamp| self.written_at(stamp);
         rows.into_iter()

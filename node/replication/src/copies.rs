@@ -1,8 +1,8 @@
 //! Tracks which of this datacenter's writes the other datacenters have, for buckets with a loss budget
 //! (`loss-within-budget`).
 //!
-//! Invariants: a report can be outdated but never wrong, because W_data only grows, so an old report delays writes but
-//! loses none; the events of at most `BUCKETS_MAX` buckets are counted.
+//! Invariants: A report can be outdated but never wrong, because the data watermark (W_data) only grows. So an old
+//! report may delay writes, but never puts one at risk. Budget events are counted for at most `BUCKETS_MAX` buckets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,7 @@ struct Reported {
 }
 
 impl KnownCopies {
-    /// Records another datacenter's W_data for this one; zero when it has no figure.
+    /// Records another datacenter's W_data for this one. Zero means that it has no value to report, and is ignored.
     pub fn report(&self, from: DatacenterId, durable_through: Timestamp, now: Timestamp) {
         if durable_through == Timestamp::ZERO {
             return;
@@ -121,7 +121,7 @@ pub(crate) fn add_budget_events(ours: &mut Vec<BudgetEvents>, theirs: Vec<Budget
 impl Replication {
     /// See `RemoteBytes::known_copies`.
     pub(crate) fn copies_known(&self) -> Vec<KnownCopy> {
-        // New bytes are mirrored by members only.
+        // Skip datacenters that are joining or leaving, because only members mirror new bytes.
         let members = self.inner.sources.all().into_iter();
         let members = members.filter(|source| self.inner.state_of(source.id()) == DatacenterState::Member);
         members.map(|source| self.inner.known_copies.of(&source)).collect()
@@ -269,7 +269,7 @@ mod tests {
         copies.stalled();
         copies.report(dc(2), at(0), at(8));
         copies.report(dc(2), at(5), at(9));
-        assert!(is_stalled(&copies), "it has reported the same again");
+        assert!(is_stalled(&copies), "a repeated report must not clear the stall");
         copies.report(dc(2), at(6), at(10));
         assert!(!is_stalled(&copies));
     }

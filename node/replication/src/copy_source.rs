@@ -1,9 +1,9 @@
 //! The source's side of a full copy: parts of a partition's state as of one moment, for another datacenter.
 //!
-//! Invariants: a view contains everything that was acknowledged here before it was taken, so it is never older than the
-//! caller's request that all members count it as empty (silent-member-counts-zero); a partition that is incomplete
-//! itself is not used as a source; at most `VIEWS_MAX` views are kept, and each is dropped after `VIEW_IDLE_MAX`
-//! without a read, because a view keeps overwritten rows of all groups on disk.
+//! Invariants: A view contains every write that was acknowledged here before the view was taken. So it is never older
+//! than the caller's `count_as_empty` request (silent-member-counts-zero). A partition that is still being copied
+//! itself is not used as a source. At most `VIEWS_MAX` views are kept, and each is dropped after `VIEW_IDLE_MAX`
+//! without a read, because a view keeps the overwritten rows of all groups on disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -149,7 +149,7 @@ pub(crate) async fn count_as_empty(inner: &Inner, member: DatacenterId, node_onl
         let reason = format!("datacenter {member} is not known as a member on node {} yet", inner.config.local.node);
         return Err(Status::failed_precondition(reason));
     }
-    inner.known_copies.forget(member); // it may have had copies of acknowledged writes
+    inner.known_copies.forget(member); // the copies that it reported earlier may be lost
     if node_only {
         return Ok(());
     }
@@ -159,7 +159,8 @@ pub(crate) async fn count_as_empty(inner: &Inner, member: DatacenterId, node_onl
         let request = CountAsEmptyRequest { caller, datacenter, node_only: true };
         let deadline = inner.config.limits.sibling_deadline;
         let reply = call(deadline, request, |request| async move { client.count_as_empty(request).await }).await;
-        // A node that starts later counts every member as having nothing until that member has reported.
+        // A node that is down can be ignored. When it starts, it counts every member as having nothing until that
+        // member has reported.
         (reply.is_err() && inner.control.is_live(sibling.node)).then(|| sibling.name.to_string())
     });
     let silent: Vec<String> = join_all(asked).await.into_iter().flatten().collect();

@@ -1,4 +1,5 @@
-//! The datacenters of the cluster: their rows in the catalog, which of them know the last change, and how one is added.
+//! Manages the datacenters' rows in the catalog. Adds datacenters, and reports which datacenters have received the last
+//! change of a row.
 //!
 //! The catalog's rows are authoritative. A datacenter that was configured from the start and has no row is a member;
 //! one that was added and has not copied the catalog yet is joining.
@@ -224,7 +225,7 @@ impl Replication {
             return Err(taken("a datacenter runs an older release, or can't be reached: upgrade all nodes first"));
         }
         let rows = self.catalog_rows().await?;
-        // Soon after the start of a cluster, the nodes of the others are not known yet.
+        // Retry for a while, because the nodes of the other datacenters are not known right after a cluster starts.
         let until = Instant::now() + NODES_WAIT_MAX;
         let others = loop {
             match self.others_for(&name) {
@@ -267,7 +268,8 @@ impl Replication {
         let nodes = self.nodes_in(id, None);
         let bad = |reason| ReplicationError::BadDatacenter { name: name.to_owned(), reason, is_conflict: false };
         let mut nodes = nodes.iter().map(row_node).collect::<Result<Vec<_>, _>>().map_err(bad)?;
-        // A datacenter that is lost soon after the start has not reported its cluster map yet.
+        // Fall back to the configured nodes. A datacenter that was lost soon after the start never sent its cluster
+        // map.
         if nodes.is_empty() {
             let links = self.inner.sources.get(id).map(|source| source.links_in_turn()).unwrap_or_default();
             nodes = links.iter().map(|link| configured(link.peer.clone())).collect();
@@ -341,7 +343,7 @@ impl Replication {
         ReplicationError::Meta { what, datacenter: self.inner.own(), source }
     }
 
-    /// All present datacenters but `joining`, with the addresses at which its nodes reach them.
+    /// All current datacenters except `joining`, with the addresses at which `joining` reaches their nodes.
     fn others_for(&self, joining: &DatacenterName) -> Result<Vec<DatacenterEntry>, ReplicationError> {
         let inner = &self.inner;
         let view = inner.meta.local_view(PartitionId::CATALOG);
@@ -361,7 +363,7 @@ impl Replication {
         Ok(entries)
     }
 
-    /// The present nodes of a datacenter by its cluster map, or those that it started with.
+    /// The current nodes of a datacenter according to its cluster map. Without a map, returns the nodes in its row.
     fn nodes_in(&self, datacenter: DatacenterId, row: Option<&DatacenterRow>) -> Vec<NodeEntry> {
         let maps = self.inner.control.newer_maps(|_| 0);
         match maps.iter().find(|map| map.datacenter == datacenter) {

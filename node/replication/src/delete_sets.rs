@@ -28,7 +28,7 @@ const ROUND_PER_NODE: Duration = Duration::from_millis(20);
 const ROUND_MIN: Duration = Duration::from_secs(1);
 /// Deadline of one request.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// The longest list of counts: four million volumes on one node.
+/// The maximum size of a list of counts. It is enough for four million volumes on one node.
 const COUNTS_SIZE_MAX: usize = 64 << 20;
 const COUNT_SIZE: usize = 16;
 const TOKEN_SIZE: usize = 8;

@@ -28,15 +28,16 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after a datacenter is declared lost a batch already received from it may still be committed. This covers
 /// the deadline of a proposal, plus time for the other nodes here to read the row.
 const LATE_BATCHES_MAX: Duration = Duration::from_secs(15);
-/// How long after a node starts refusing writes a write that it accepted earlier may still be committed. This is longer
-/// than a mutation is retried.
+/// How long after a node starts refusing writes a write that it accepted earlier may still be committed. This exceeds
+/// the time for which a mutation is retried.
 const LATE_WRITES_MAX: Duration = Duration::from_secs(12);
 /// How often the leader of the control group checks whether volumes need other mirrors.
 const MIRRORS_INTERVAL: Duration = Duration::from_secs(10);
-/// The same for volumes of forgotten datacenters: all survivors are queried.
+/// How often the volumes of forgotten datacenters are checked. The interval is longer, because the check queries all
+/// survivors.
 const ADOPTED_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What this node knows of datacenters that are gone or leave.
+/// What this node knows about datacenters that are gone or are leaving.
 #[derive(Default)]
 pub(crate) struct Departures {
     /// When this node stopped accepting data directly from each lost datacenter.
@@ -95,7 +96,7 @@ impl Inner {
         is_leaving.then(|| format!("datacenter {name} is leaving the cluster and takes no writes; use another one"))
     }
 
-    /// The other datacenters have given this one up (`forgotten-gets-notice`).
+    /// Stops accepting writes, because the other datacenters have given this one up (`forgotten-gets-notice`).
     pub(crate) fn refuse_as_forgotten(&self) {
         if !self.clock.is_given_up() {
             self.clock.give_up();

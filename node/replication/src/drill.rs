@@ -128,7 +128,7 @@ pub(crate) fn set_links(inner: &Arc<Inner>, for_ms: u32) {
     }
 }
 
-/// Ends the lease.
+/// Opens the links when the lease expires without a renewal.
 async fn open_in_time(inner: Arc<Inner>) {
     loop {
         let until = *inner.links_closed.0.lock();
@@ -267,7 +267,7 @@ fn writes_behind(
     (partition, incarnation, sequence): DrillPlace,
     through: Timestamp,
 ) -> Result<Vec<DrillWrite>, ReplicationError> {
-    // Entries that are no longer kept have reached every datacenter.
+    // Start no earlier than the oldest entry that is kept. Older entries have reached every datacenter.
     let from = Sequence(sequence + 1).max(queries::oldest_kept(view, own)?);
     let entries = queries::log_entries(view, own, Incarnation(incarnation), from, ENTRIES_MAX, ENTRIES_SIZE_MAX)?;
     let mut writes = Vec::new();

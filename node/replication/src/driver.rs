@@ -1,8 +1,8 @@
 //! The driver: starts both lanes for each source, closes this datacenter's volumes and registry, commits watermark
 //! reports, and serves the gateways (status, wait, remote bytes, write freezes).
 //!
-//! Invariants: W_meta is read from committed cursors and W_data from durable mirrors, so both survive a restart;
-//! nothing here waits for ever on a peer.
+//! Invariants: The metadata watermark (W_meta) is read from committed cursors, and the data watermark (W_data) from
+//! durable mirrors, so both survive a restart. Every wait for a peer has a time limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,14 +61,14 @@ pub struct Replication {
 pub(crate) struct Inner {
     pub config: ReplicationConfig,
     pub meta: Meta,
-    /// For links to nodes that are added.
+    /// The TLS identity, kept to connect to nodes that are added later.
     identity: Identity,
     pub control: Control,
     pub volumes: Arc<VolumeSet>,
     pub clock: Arc<HybridClock>,
     pub sources: SourceMap,
     pub siblings: Siblings,
-    /// Wakes the reporter early.
+    /// Wakes `report_periodically` before its interval ends.
     pub report_now: Notify,
     /// Incremented when this datacenter's volumes or registry have news for peers.
     pub volumes_moved: watch::Sender<u64>,
@@ -187,7 +187,8 @@ impl Replication {
             departures: Departures::default(),
             arrival_traces: ArrivalTraces::default(),
         });
-        inner.follow_own_state(inner.state_of(inner.own())); // before the first write is accepted
+        // A datacenter that is leaving must refuse even the first write.
+        inner.follow_own_state(inner.state_of(inner.own()));
         let mut tasks = JoinSet::new();
         for peer in &inner.config.peers {
             let data = committed.get(&peer.id).copied().unwrap_or(Timestamp::ZERO);
@@ -210,9 +211,9 @@ impl Replication {
         Ok(Self { inner, tasks: Arc::new(Mutex::new(tasks)) })
     }
 
-    /// From now on these are the other datacenters, with their nodes and the replicas of their partitions. A new one
-    /// counts as having nothing until it has reported (silent-member-counts-zero). One that is no longer named is
-    /// neither pulled from nor waited for.
+    /// Sets the other datacenters, with their nodes and the replicas of their partitions. A new one counts as having
+    /// nothing until it has reported (silent-member-counts-zero). One that is no longer named is neither pulled from
+    /// nor waited for.
     ///
     /// # Errors
     /// An address or a name is not valid. The datacenters earlier in the list are still applied.
@@ -228,7 +229,8 @@ impl Replication {
         }
         for (peer, groups) in others {
             if !inner.sources.contains(peer.id) {
-                inner.stable.lock().add_member(peer.id); // first: nothing may be released without it
+                // Add the member first, so that no log entry is released before the new member has it.
+                inner.stable.lock().add_member(peer.id);
                 start_source(inner, &mut self.tasks.lock(), peer, Timestamp::ZERO)?;
             }
             if let Some(source) = inner.sources.get(peer.id) {
@@ -238,7 +240,7 @@ impl Replication {
         Ok(())
     }
 
-    /// From now on these are the other nodes of this datacenter.
+    /// Sets the other nodes of this datacenter.
     ///
     /// # Errors
     /// An address or a name is not valid.
@@ -280,7 +282,7 @@ impl Replication {
 }
 
 impl Inner {
-    /// Includes suspended time, as the clocks of peers do.
+    /// Monotonic time in milliseconds. It keeps running while the machine is suspended, as the clocks of peers do.
     pub fn monotonic_ms(&self) -> u64 {
         self.clock.monotonic_ms()
     }
@@ -407,7 +409,7 @@ impl Inner {
         let reports: Vec<NodeReport> = self.sources.all().iter().map(|source| self.report_on(source)).collect();
         let moved = {
             let mut last = self.reported.lock();
-            // A new time alone does not make a report new.
+            // Compare the reports without their times, so that an unchanged report is not committed again.
             let news: Vec<NodeReport> =
                 reports.iter().map(|report| NodeReport { reported_at: Timestamp::ZERO, ..report.clone() }).collect();
             std::mem::replace(&mut *last, news.clone()) != news
@@ -424,7 +426,8 @@ impl Inner {
         let applied = led.filter_map(|p| Some((p, self.cursor(p, source.id()).ok()?.applied_through))).collect();
         let meta = self.meta_watermark(source.id());
         let mut facts = source.facts.lock();
-        // W_meta covers the datacenter and is added when the reports of all nodes are combined.
+        // With several nodes, W_meta must not limit this node's W_data. It is applied later, when the reports of all
+        // nodes are combined.
         facts.watermark.set_meta(if self.siblings.is_empty() { meta } else { Timestamp::MAX });
         let held = facts.streams.iter().find_map(|(partition, state)| match state {
             StreamState::Held { reason, .. } => Some(format!("partition {partition}: {reason}")),

@@ -29,7 +29,8 @@ pub struct VersionAt {
     pub datacenter: String,
     /// `object`, `deleted`, `nothing` or `unreachable`.
     pub state: String,
-    /// Where and when the version was written: datacenter, milliseconds since the Unix epoch, raw timestamp.
+    /// The datacenter that accepted the version. The next two fields give the time of the write, in milliseconds since
+    /// the Unix epoch and as a raw timestamp.
     pub written_in: Option<String>,
     pub written_ms: Option<u64>,
     pub timestamp: Option<u64>,
@@ -83,7 +84,7 @@ impl Replication {
     /// Queries every member for its version of a key.
     ///
     /// # Errors
-    /// `NoSuchBucket` here; an unreachable member is part of the result.
+    /// `NoSuchBucket` if this datacenter does not have the bucket. An unreachable member is listed in the result.
     pub async fn explain(&self, bucket: &BucketName, key: &ObjectKey) -> Result<Explanation, ReplicationError> {
         let inner = &self.inner;
         let what = "read the catalog";

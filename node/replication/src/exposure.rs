@@ -2,9 +2,9 @@
 //! that are not stored elsewhere.
 //!
 //! Computed from reports alone. The datacenter's own report gives what it has acknowledged, and each destination's
-//! report gives what is complete there (status-from-destination: the source never assumes more than the destination has
-//! reported). Pure. Invariants: both figures are upper bounds, but cover only writes acknowledged before the datacenter
-//! made its report; a destination without a report is assumed to have nothing.
+//! report gives what is complete there (status-from-destination). This module does no I/O. Invariants: both figures are
+//! upper bounds, but cover only writes acknowledged before the datacenter made its report; a destination without a
+//! report is assumed to have nothing.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! The figures of the status screen for `/metrics`, from this node's own knowledge; no peer is queried. The sum over a
-//! datacenter's nodes is the datacenter's value. A scrape usually reuses the report that was made for the stable times.
+//! Provides the figures of the status screen to `/metrics`. They come from this node alone, and no peer is queried. The
+//! sum over a datacenter's nodes is the datacenter's value. A scrape usually reuses the report that the module `stable`
+//! made last.
 
 use meridian_types::{DatacenterId, Timestamp};
 use meridian_wire::replication::LinkState;
@@ -21,8 +22,8 @@ pub struct Figures {
     pub log_bytes: u64,
     /// Concurrent writes that are recorded as lost.
     pub conflicts: u64,
-    /// Overwritten and deleted versions and parts that wait for reclaim, their bytes, and those reclaimed since the
-    /// start.
+    /// The number of overwritten or deleted versions and parts that wait for reclaim. The next two fields give their
+    /// bytes, and the number reclaimed since the node started.
     pub reclaim_rows: u64,
     pub reclaim_bytes: u64,
     pub reclaimed: u64,

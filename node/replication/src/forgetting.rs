@@ -31,7 +31,7 @@ use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 use crate::service::await_watermark;
 
-/// Deadline of a survivor's report: it reads every partition.
+/// The deadline for a survivor's report. It is long because the survivor reads every partition.
 const REMAINS_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a search waits for the writes of the other survivors.
 const OTHERS_MAX: Duration = Duration::from_secs(30);
@@ -83,7 +83,7 @@ pub struct DepartureProgress {
     pub known_until_ms: u64,
     /// Log entries that the datacenter had reported and that no survivor has. There may have been more.
     pub unknown_writes: u64,
-    /// Bytes of its volumes that only one other datacenter has, on one disk.
+    /// Bytes of the lost datacenter's volumes that survive on a single disk only.
     #[serde(default)]
     pub bytes_on_one_disk: u64,
     /// Buckets whose home is this datacenter. They accept no writes until they get another home.
@@ -263,7 +263,8 @@ impl Replication {
         if request.dry_run || !row.state.is_accepted() {
             return self.departure(name).await;
         }
-        // A datacenter that has left is given up by `dc remove`, which names none as lost.
+        // Check that the datacenter is really lost. `dc remove` skips this check: its datacenter is `leaving`, and its
+        // `also_lost` is empty.
         if row.state != DatacenterState::Leaving || !request.also_lost.is_empty() {
             let also_lost = self.resolve(&request.also_lost)?.into_iter().map(|(id, _)| id).collect();
             if let Some(reason) = self.inner.reason_to_keep((name, row.id), &also_lost).await {
@@ -367,8 +368,9 @@ impl Replication {
         Ok(FallBackPage { replaced, next })
     }
 
-    /// Returns false if the key has changed since it was read. The lost datacenter may have been about to delete the
-    /// bucket or to move its home: its write freeze is lifted in the background, and this waits for it.
+    /// Replaces one lost version. Returns false if the key has changed since it was read. The bucket may be frozen, if
+    /// the lost datacenter was about to delete it or to move its home. Such a freeze is lifted in the background, and
+    /// this function waits for that.
     async fn replace(&self, partition: PartitionId, lost: LostVersion) -> Result<bool, ReplicationError> {
         let until = Instant::now() + FROZEN_MAX;
         let failed =
@@ -417,7 +419,8 @@ impl Replication {
         Ok(DepartureProgress { state: DatacenterState::Forgotten.name().to_owned(), ..progress })
     }
 
-    /// `one-owner-after-a-move`: the survivors delete the bytes of a datacenter once it is forgotten.
+    /// Completes the unfinished renames of a lost datacenter. This must happen before it is forgotten, because the
+    /// survivors then take over the deletion of its bytes (`one-owner-after-a-move`).
     async fn complete_renames_of(&self, name: &str, lost: DatacenterId) -> Result<(), ReplicationError> {
         self.inner.complete_renames_of(lost).await.map_err(|reason| ReplicationError::BadDatacenter {
             name: name.to_owned(),
@@ -498,7 +501,8 @@ impl Replication {
         };
         if request.after.is_none() {
             self.await_others(&request.name, row.id).await?;
-            // First, so that no key falls back to a version whose bytes belong to another version.
+            // Complete the renames before the search, so that no key falls back to a version whose bytes belong to
+            // another version.
             if !request.dry_run {
                 self.complete_renames_of(&request.name, row.id).await?;
             }
@@ -557,7 +561,9 @@ impl Replication {
         if let Some(lengths) = self.inner.departures.lengths(datacenter) {
             return Ok(lengths);
         }
-        let progress = self.departure(name).await?; // after a restart, or at another node than before
+        // The lengths are not cached after a restart, or if another node served the earlier steps. `departure` computes
+        // them again.
+        let progress = self.departure(name).await?;
         self.inner.departures.lengths(datacenter).ok_or_else(|| Self::conflict(name, progress.waits_for.join("; ")))
     }
 

@@ -1,14 +1,14 @@
-//! Forwards S3 requests that another datacenter has to serve, over the bulk port's mutual TLS: an upload stays in the
-//! datacenter where it began (upload-has-one-datacenter), writes go to a bucket's home (home-takes-all-writes), and a
-//! session reads where its writes are (session-waits-for-token).
+//! Forwards S3 requests that another datacenter has to serve, over the bulk port's mutual TLS. There are three cases. A
+//! multipart upload stays in the datacenter where it began (upload-has-one-datacenter). Writes go to a bucket's home
+//! (home-takes-all-writes). A session reads where its writes are (session-waits-for-token).
 //!
 //! The request is sent unchanged, including signature and `Host`, to `/v1/s3/…`. The client's address and TLS version
 //! are in headers that only this port trusts. The datacenter that serves the request makes all decisions itself, and
 //! never forwards it again.
 //!
-//! Invariants: at most `FORWARDS_MAX` at once to one datacenter; the next node is tried only while no byte of the
-//! request has been sent; while bytes are transferred in either direction only a stall ends the request; a response
-//! that is not from the gateway there counts as a failure.
+//! Invariants: At most `FORWARDS_MAX` requests are in flight to one datacenter. The next node is tried only if no byte
+//! of the request has been sent. A transfer has no overall deadline, and fails only if it stalls. A response that does
+//! not come from the remote S3 gateway counts as a failure.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -38,7 +38,7 @@ const FORWARDS_MAX: usize = 1024;
 /// The longest time without progress on the request, or on the response's body.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// How long the response may take to begin once the whole request was sent, in addition to any wait for other
-/// datacenters. One limit is for most requests, and one for those that copy or assemble bytes.
+/// datacenters. `WORK_WAIT` applies to requests that copy or assemble bytes, and `RESPONSE_WAIT` to all others.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 const WORK_WAIT: Duration = Duration::from_secs(600);
 /// The header that names the source of a copy.
@@ -174,7 +174,7 @@ where
 fn prepared<B>(request: Request<B>, client: &ForwardedClient) -> Result<Request<B>, &'static str> {
     let (mut parts, body) = request.into_parts();
     if let (false, Some(authority)) = (parts.headers.contains_key(HOST), parts.uri.authority()) {
-        // HTTP/2 has the host in the URI, and it is signed.
+        // HTTP/2 carries the host in the URI. Copy it to the `Host` header, because the signature covers it.
         let host = HeaderValue::from_str(authority.as_str()).map_err(|_| "the request's host is invalid")?;
         parts.headers.insert(HOST, host);
     }
@@ -274,7 +274,7 @@ where
 struct StallLimited<B> {
     body: B,
     stall: Pin<Box<Sleep>>,
-    /// The reader is waiting for bytes: time counts only then, not while a slow client reads.
+    /// Whether the reader is waiting for bytes. The stall timer runs only then, so a slow client does not trigger it.
     is_waited_for: bool,
     _slot: OwnedSemaphorePermit,
 }

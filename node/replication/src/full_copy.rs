@@ -3,8 +3,9 @@
 //! (absence-is-merged).
 //!
 //! The leader of each partition runs its copy: `replicator::PartitionCopy` decides, and this module performs the I/O.
-//! The progress is committed with the rows, so that another leader or a restarted node continues it. The catalog comes
-//! first, because requests need its users and buckets. It is marked complete last, after every partition.
+//! The progress is committed with the rows, so that another leader or a restarted node continues it. The catalog's rows
+//! are copied first, because requests need its users and buckets. But the catalog is marked complete last, so that its
+//! state stands for the whole datacenter.
 //!
 //! Invariants: at most `COPIES_MAX` partitions are copied at once, and each has one part in flight; every call has a
 //! deadline; nothing here decides when a cursor moves.
@@ -126,13 +127,14 @@ pub(crate) struct CopyState {
 }
 
 impl Inner {
-    /// A member's log no longer reaches back to the cursor of a partition that this node leads.
+    /// Schedules a copy of a partition that this node leads, because `member`'s log no longer reaches back to the
+    /// partition's cursor.
     pub fn copy_outdated(&self, partition: PartitionId, member: DatacenterId) {
         self.copies.outdated.lock().insert(partition, member);
         self.copies.wake.notify_one();
     }
 
-    /// Whether a partition is filled with copied rows, and its logs are pulled only afterwards.
+    /// Whether a partition is still receiving copied rows, and must not pull logs until it has them all.
     pub fn delays_logs(&self, partition: PartitionId) -> bool {
         self.copy_row(partition).is_some_and(|copy| copy.delays_logs())
     }
@@ -159,7 +161,8 @@ impl Inner {
     async fn start_copy(&self, reason: CopyReason) -> Result<(), ReplicationError> {
         let datacenter = self.own();
         let failed = |source| ReplicationError::Meta { what: "begin the copy of a partition", datacenter, source };
-        // Not a stamp: the clock of a datacenter without its log must not issue stamps yet.
+        // Use the wall clock instead of a stamp. A datacenter must not issue stamps before it has recovered its own
+        // log.
         let began = self.clock.wall();
         // The catalog represents the datacenter, so it is marked first.
         let catalog = self.meta.start_copy(PartitionId::CATALOG, reason, began, false).await.map_err(failed)?;
@@ -190,7 +193,7 @@ impl Inner {
         let rows: Vec<(PartitionId, CopyRow)> =
             partitions.filter_map(|partition| Some((partition, self.copy_row(partition)?))).collect();
         let running = rows.iter().map(|(_, row)| row).filter(|row| row.phase != CopyPhase::Done);
-        // The catalog is complete last, and every node has it.
+        // Always consider the catalog, because every node has it and it stays incomplete until the whole copy ends.
         let catalog = self.copy_row(PartitionId::CATALOG).filter(CopyRow::is_incomplete);
         let first = running.chain(&catalog).min_by_key(|row| (row.reason, row.began))?;
         let (reason, began) = (first.reason, first.began);
@@ -211,8 +214,8 @@ impl Inner {
         Some(status)
     }
 
-    /// The other members, the best source first: one that is known to have more, then those that respond, the nearest
-    /// first. Datacenters that were given up are not members.
+    /// The other members, with the best source first. `preferred` comes first, then the members that respond, by
+    /// round-trip time. Datacenters that were given up are not members.
     fn copy_sources(&self, preferred: Option<DatacenterId>) -> Vec<DatacenterId> {
         let mut sources = self.sources.all();
         sources.retain(|source| !self.is_given_up(source.id()));
@@ -341,7 +344,7 @@ async fn start_outdated(inner: &Inner, running: &BTreeMap<PartitionId, AbortHand
     }
     for partition in outdated.into_keys() {
         if !inner.meta.serving(partition) {
-            inner.copies.outdated.lock().remove(&partition); // the new leader finds out itself
+            inner.copies.outdated.lock().remove(&partition); // the new leader will detect the outdated cursor itself
             continue;
         }
         let is_copied = inner.copy_row(partition).is_some_and(|row| !row.is_done());
@@ -386,7 +389,8 @@ struct Copying {
 
 async fn copy_partition(inner: Arc<Inner>, partition: PartitionId, row: CopyRow) {
     let preferred = inner.copies.outdated.lock().get(&partition).copied();
-    // A datacenter that considers itself new may have lost its disks. The other datacenters know if it has.
+    // Treat a new datacenter like one that has lost its disks. It may have lost them without knowing, and only the
+    // other datacenters can tell.
     let is_empty = !row.reason.is_served_meanwhile();
     let needs = CopyNeeds { to_be_counted: is_empty, own_log: is_empty };
     let mut copy = PartitionCopy::new(needs, inner.copy_sources(preferred));
@@ -502,7 +506,7 @@ impl Copying {
             let adopted = self.inner.meta.adopt(self.partition, piece).await.map_err(|error| error.to_string())?;
             match adopted {
                 (_, Some(refusal)) => {
-                    return Err(format!("{} sends what can't be merged: {refusal}", source.peer.name));
+                    return Err(format!("{} sent rows that can't be merged: {refusal}", source.peer.name));
                 }
                 (Some(row), None) if row.began == self.began => {
                     let is_merged = row.after == through;
@@ -557,7 +561,7 @@ impl Copying {
         Ok(true)
     }
 
-    /// Pulls what a member has of this datacenter's own log: the copied rows may contain less.
+    /// Recovers this datacenter's own log from a member, which may have later entries than the copied rows reflect.
     async fn take_back(&self, member: DatacenterId) -> Result<CopyEvent, String> {
         let source = self.source(member)?;
         loop {

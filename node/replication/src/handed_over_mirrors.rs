@@ -83,7 +83,8 @@ impl Inner {
             let created = tokio::task::spawn_blocking(move || set.create_mirror(header)).await;
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         }
-        // deletes-travel-first: what was deleted may read as zeros.
+        // Fetch the deletes before the bytes. A deleted needle may read as zeros, and would otherwise look damaged
+        // (deletes-travel-first).
         delete_sets::take_deletes(self, &from.bulk, volume, generation, 0).await?;
         loop {
             let have = self.volumes.state(volume).map_or(0, |state| state.committed);
@@ -101,7 +102,7 @@ impl Inner {
     }
 }
 
-/// Completes such mirrors until the driver stops.
+/// Completes the mirrors that this node has taken over, until the driver stops.
 pub(crate) async fn run(inner: Arc<Inner>) {
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;

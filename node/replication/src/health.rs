@@ -1,6 +1,7 @@
-//! Derives the health of the links from their reports, and selects the one for the headline.
+//! Derives the health of the links from their reports, and selects the link that the status headline describes.
 //!
-//! Pure. Invariants: the lag is that of W_data; the worst link decides, and the text names its direction.
+//! This module does no I/O. Invariants: the lag is the age of the data watermark (W_data); the worst link decides, and
+//! the text names its direction.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::ReplicationLimits;
 use crate::human_format::short_duration;
 use crate::status::LinkStatus;
 
-/// Also the exit code: 0, 1, 2.
+/// The overall health of replication. The variants correspond to the exit codes 0, 1 and 2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
@@ -65,7 +66,7 @@ pub(crate) fn lag_state(
     }
 }
 
-/// The verdict over all links, and the headline as seen from `asked`.
+/// The verdict over all links, and the headline. `asked` is the name of the responding datacenter.
 pub(crate) fn verdict(asked: &str, links: &[LinkStatus]) -> (Health, String) {
     let Some(worst) = links.iter().max_by_key(|link| (link.state, link.durable_ms)) else {
         return (Health::Ok, "OK: one datacenter, nothing to replicate".to_owned());
@@ -91,8 +92,8 @@ pub(crate) fn verdict(asked: &str, links: &[LinkStatus]) -> (Health, String) {
     }
 }
 
-/// The part of the headline for missing nodes; takes (datacenter, live, registered). It does not change the verdict:
-/// the effect of a lost node on others appears as their lag.
+/// The part of the headline that reports missing nodes. Each item holds a datacenter's name, its live nodes and its
+/// registered nodes. A missing node does not change the verdict, because any effect on replication shows up as lag.
 pub(crate) fn silent_nodes<'a>(datacenters: impl Iterator<Item = (&'a str, u32, u32)>) -> String {
     let short = datacenters.filter(|(_, live, registered)| live < registered);
     short.map(|(name, live, registered)| format!("; {live} of {registered} nodes of {name} are alive")).collect()

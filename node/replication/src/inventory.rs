@@ -69,8 +69,8 @@ pub struct NodeListing {
     /// Bytes of all volumes on the node.
     #[serde(default)]
     pub bytes: u64,
-    /// Replicas of this datacenter's volumes on the node, those of which it is the primary, and mirrors of others'
-    /// volumes.
+    /// The number of this datacenter's volumes that have a replica on the node. The next two fields count the volumes
+    /// of which it is the primary, and its mirrors of other datacenters' volumes.
     pub replicas: u64,
     pub primaries: u64,
     pub mirrors: u64,
@@ -143,7 +143,7 @@ impl Replication {
         let node = self.node_named(name)?;
         let committed = self.inner.control.drain(node.id, draining).await?;
         let listed = self.nodes().into_iter().find(|node| node.id == committed.id.0);
-        // This node may not have applied yet what the leader has committed.
+        // Take `draining` from the leader's reply, because this node may not have applied the change yet.
         let listed = listed.map(|node| NodeListing { draining: committed.draining, ..node });
         listed.ok_or(ReplicationError::NoSuchNode { name: name.to_owned(), nodes: String::new() })
     }
@@ -247,7 +247,7 @@ impl Inner {
         self.siblings.get(node).is_some_and(|sibling| sibling.is_known() && sibling.volume(volume).is_none())
     }
 
-    /// Code, generation and epoch of a node's file of a volume, as they are sent.
+    /// Code, generation and epoch of a node's file of a volume, in their wire form.
     pub(crate) fn header_at(&self, node: NodeId, volume: VolumeId) -> Option<(String, u32, u32)> {
         if node == self.config.local.node {
             let header = self.volumes.state(volume)?.header;

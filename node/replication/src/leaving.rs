@@ -76,7 +76,9 @@ impl Replication {
         }
         let mut leaving = Vec::new();
         if !request.dry_run && !request.cancel {
-            leaving = self.inner.nodes_that_write(row.id).await; // first: the figures are final once writes end
+            // Check for writes before reading the status, because its figures are final only after all writes have
+            // ended.
+            leaving = self.inner.nodes_that_write(row.id).await;
         }
         self.leaving(name, row.id, leaving).await
     }
@@ -128,8 +130,8 @@ impl Inner {
     async fn nodes_that_write(&self, leaving: DatacenterId) -> Vec<String> {
         let finishes = |node: &str| format!("{node} finishes the writes that it has accepted");
         if leaving == self.own() {
-            // The other nodes are queried by the datacenter that performs the last steps, which is never the leaving
-            // one.
+            // Checking this node is enough here. The last steps always run in another datacenter, which queries all
+            // nodes of the leaving one.
             let is_done = self.departures.takes_no_writes();
             return if is_done { Vec::new() } else { vec![finishes(self.config.datacenter_name.as_str())] };
         }

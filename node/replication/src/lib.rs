@@ -4,7 +4,7 @@
 //! The destination pulls both lanes: metadata by gRPC (`metadata_lane`), bytes by HTTP/1.1 (`blob_lane`). The pure
 //! crates decide what is applied, when to retry and what counts; this crate performs the I/O.
 //!
-//! Invariants: nothing waits for ever on a peer; a link's state is never stale after its peer has recovered; all
+//! Invariants: nothing waits for ever on a peer; a link is no longer shown as down once its peer has recovered; all
 //! displayed figures come from committed cursors, durable mirrors and committed reports (status-from-destination).
 
 mod ack;

@@ -1,11 +1,12 @@
 //! Limits of one link to another datacenter: bytes in flight of the blob lane, bytes per second of both lanes, and the
 //! pauses between retries.
 //!
-//! Both limits apply to what this node requests, as both lanes are pulled. The metadata lane limits its own bytes in
-//! flight (`metadata_lane`), so that a full blob lane never delays metadata.
+//! The blob lane carries the bytes of volumes, and the metadata lane carries the logs. Both lanes pull, so the limits
+//! apply to what this node requests. The metadata lane limits its own bytes in flight (`metadata_lane`), so that a full
+//! blob lane never delays metadata.
 //!
-//! Invariants: a reservation larger than the whole budget waits for all of it and then passes; nothing here blocks a
-//! thread.
+//! Invariants: a reservation larger than the whole budget is granted once the whole budget is free; nothing here blocks
+//! a thread.
 
 use std::sync::Arc;
 use std::time::Duration;

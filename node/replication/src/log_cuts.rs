@@ -1,4 +1,5 @@
-//! Cuts the logs that are kept for datacenters that are away, once they are larger than `log.retain_bytes`.
+//! Truncates ("cuts") the replication logs once they exceed `log.retain_bytes`, even though an unreachable datacenter
+//! still needs them.
 //!
 //! A member that returns later copies the partitions (`full_copy`). The tombstones that it is missing stay until it has
 //! them (trim-the-released). A log is not cut for a member that is slow but responds, because a full copy would leave
@@ -23,7 +24,7 @@ use crate::report::kept_log;
 const CUT_LEVEL: FeatureLevel = FeatureLevel(2);
 /// A member that has not responded for this long is away.
 const AWAY_MS_MIN: u64 = 30_000;
-/// The percentage of a partition's share that remains after a cut, so that the next cut has some entries to remove.
+/// The percentage of a partition's share that remains after a cut, so that the log is not cut again at once.
 const LEFT_PERCENT: u64 = 85;
 /// The most commands to one log in one round.
 const CUTS_IN_ROUND_MAX: usize = 16;

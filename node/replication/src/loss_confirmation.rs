@@ -1,4 +1,4 @@
-//! Whether a datacenter may be given up as lost: no node of any other member reaches it.
+//! Checks whether a datacenter may be declared lost. That requires that no node of any other member can reach it.
 //!
 //! Declaring a datacenter lost is final, and from one side a broken link looks the same as a lost datacenter. So each
 //! other member has to respond. Members that are also lost must be named in the same request, or must have been given
@@ -33,7 +33,7 @@ impl Inner {
         }
         if responds(lost) {
             return Some(
-                "it responds; stop its nodes if it shall not return, or let it leave with `meridian dc remove`"
+                "it responds; stop its nodes if it is gone for good, or let it leave with `meridian dc remove`"
                     .to_owned(),
             );
         }
@@ -53,7 +53,8 @@ impl Inner {
         join_all(asked).await.into_iter().flatten().next()
     }
 
-    /// Queries all nodes of another member: one of them may have a link that the others lost.
+    /// Asks every node of `member` whether it reaches the lost datacenter, because a single node may still have a
+    /// working link.
     async fn reason_of_member(&self, (name, lost): (&str, DatacenterId), member: &Source) -> Option<String> {
         let other = &member.peer.name;
         let nodes = member.links_in_turn().into_iter();

@@ -1,14 +1,14 @@
 //! The metadata lane: one task per source datacenter pulls the logs of all partitions that this node leads, and
 //! proposes the received batches to their raft groups. All idle partitions share one long poll.
 //!
-//! One `replicator::Stream` per partition decides what to do and when; this shell performs its effects and feeds the
+//! One `replicator::Stream` per partition decides what to do and when; this module performs its effects and feeds the
 //! completions back. It stores nothing: after a restart each stream starts at its committed cursor.
 //!
 //! Pulls are pipelined: a stream requests the next entries before the received ones are committed
 //! (`replicator::Stream`).
 //!
-//! While the source does not respond, its log is pulled from another member (`relay`), and the source gets a hello from
-//! time to time.
+//! While the source does not respond, its log is pulled from another member (`relay`), and the source is probed with a
+//! `Hello` call from time to time.
 //!
 //! Invariants: a stream is in at most one pull, and its batches are proposed in the order in which they arrived; at
 //! most `PULLS_MAX` calls are in flight, each with a deadline; nothing is pulled from a source before it has responded
@@ -45,7 +45,7 @@ const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 const HELLO_PAUSE: Duration = Duration::from_millis(500);
 const HELLO_PAUSE_REFUSED: Duration = Duration::from_secs(5);
 
-/// The smallest response that is requested on a link that is too slow for more.
+/// The lower limit of the requested response size, which shrinks on a slow link.
 const BATCH_BYTES_MIN: usize = 16 << 10;
 
 /// The most calls in flight at one source. Partitions that become ready at different times share the next one.
@@ -359,7 +359,7 @@ impl MetadataLane {
         self.source.update(|facts| {
             facts.metadata_lane = LaneState::Failing { reason: reason.clone() };
             facts.through = None;
-            facts.clock = ClockOffset::default(); // its clock may be set before it returns
+            facts.clock = ClockOffset::default(); // discard the readings: the source's clock may be reset meanwhile
         });
         for partition in asked {
             self.step(partition, Event::PullFailed { reason: reason.clone() });
@@ -403,8 +403,8 @@ impl MetadataLane {
         }
     }
 
-    /// The source's log does not reach back to the cursor: the partition is copied. If it has been copied meanwhile,
-    /// the stream continues from the new cursor.
+    /// Schedules a full copy of the partition, because the source's log does not reach back to the cursor. If the
+    /// partition has been copied meanwhile, the stream continues from the new cursor.
     fn outdated(&self, partition: PartitionId, via: &Source) -> Event {
         let committed = self.inner.cursor(partition, self.source.id()).ok();
         let pulled = self.streams.get(&partition).and_then(Stream::cursor);
@@ -424,7 +424,8 @@ impl MetadataLane {
                 via.not_served(PartitionId(batch.partition as u16));
                 return Event::PullFailed { reason: detail() };
             }
-            // Only the source itself can say that its log is not a continuation of the local copy.
+            // A relay's refusal only fails this pull, and does not hold the stream. Only the source itself can say that
+            // its log does not continue the local copy.
             Ok(refusal) if self.is_relay(via) => {
                 if refusal != Refusal::AheadOfSource {
                     self.source.choice.lock().relay_failed(self.inner.monotonic_ms(), via.id());

@@ -4,11 +4,11 @@
 //!
 //! `blob_lane` decides which volumes are fetched.
 //!
-//! Invariants: one request per volume; the bytes of all requests of a link stay within its budget (`LinkBudget`); at
-//! most `mirror_waits_max` requests of a source wait for bytes that are not written yet; a range that repeatedly fails
-//! its checks is parked: listed, retried slowly, and W_data does not advance (ask-replicas-before-parking,
-//! closed-before-watermark). A restart forgets which ranges are parked, but skips none: a mirror is written in order,
-//! so the fetch resumes at the same range and soon parks it again.
+//! Invariants: Each volume has at most one request in flight. The requests of a link stay within its byte budget
+//! (`LinkBudget`). At most `mirror_waits_max` requests per source wait for bytes that are not written yet. A range that
+//! repeatedly fails its checks is *parked*: it is listed and retried slowly, and the data watermark (W_data) does not
+//! advance (ask-replicas-before-parking, closed-before-watermark). A restart forgets which ranges are parked, but skips
+//! none: a mirror is written in order, so the fetch resumes at the same range and soon parks it again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +62,9 @@ impl Targets {
         let mut targets = self.0.lock();
         let target = targets.entry(volume).or_default();
         if reached.sealed {
-            target.committed = reached.committed; // less than before if bytes are lost (`lost-node-seals`)
+            // The sealed length is final. It can be below the earlier target if the source has lost bytes
+            // (`lost-node-seals`).
+            target.committed = reached.committed;
         } else if !target.sealed {
             target.committed = target.committed.max(reached.committed);
         }
@@ -96,7 +98,7 @@ impl Targets {
         if may_wait && !target.sealed && !target.left {
             return Next::Wait;
         }
-        target.fetching = false; // under the lock that `start` takes
+        target.fetching = false; // cleared under the lock, so that `start` sees that the fetch has ended
         Next::End
     }
 
@@ -123,8 +125,8 @@ pub(crate) struct MirrorFetch {
     pub generation: FileGeneration,
     /// The source's node that is tried first: it is the volume's primary and so has all appends.
     pub primary: NodeId,
-    /// The number of attempts that failed or found committed bytes missing: each moves on to another node, which may
-    /// have a replica (ask-replicas-before-parking).
+    /// The number of attempts that failed, or that found committed bytes missing. Each such attempt moves the fetch on
+    /// to another node, which may have a replica (ask-replicas-before-parking).
     pub unanswered: AtomicUsize,
 }
 
@@ -156,7 +158,8 @@ impl MirrorFetch {
                     self.source.update(|facts| facts.nothing_fails(self.volume, self.generation));
                     return;
                 }
-                // deletes-travel-first: what was deleted may read as zeros.
+                // Fetch the deletes before the bytes. A deleted needle may read as zeros, and would otherwise look
+                // damaged (deletes-travel-first).
                 Next::Fetch { to } if !has_deletes => match self.take_deletes().await {
                     Ok(()) => {
                         has_deletes = true;
@@ -214,7 +217,7 @@ impl MirrorFetch {
         let taken = delete_sets::take_deletes(&self.inner, &link.mirrors, self.volume, self.generation, 0).await;
         taken.map(drop).map_err(|reason| {
             self.unanswered.store(unanswered + 1, Ordering::Relaxed);
-            FetchFailure { reason: format!("its deletes: {reason}"), corrupt: false }
+            FetchFailure { reason: format!("can't fetch its deletes: {reason}"), corrupt: false }
         })
     }
 
@@ -224,13 +227,14 @@ impl MirrorFetch {
         loop {
             let known = usize::try_from(target - have).unwrap_or(usize::MAX).min(length);
             // Request more than is known to exist: bytes appended since then need no further round trip.
-            // A relay may still be receiving them.
+            // Let a relay wait, because it may still be receiving the bytes itself.
             let wait = if self.source.mirror_relay().is_some() { WAIT } else { Duration::ZERO };
             let (received, reached) = self.take(have, known.max(WAIT_BYTES.min(length)), wait).await?;
             if reached > have {
                 return Ok(reached);
             }
-            // Not even one whole needle: request the largest possible needle once. A short response means a slow link.
+            // The response held no whole needle. If it had its full length, the needle may be larger than the range, so
+            // retry once with the largest range. A short response indicates a slow link, not corruption.
             let corrupt = received >= known;
             if received == 0 {
                 // The node does not know yet that the bytes are committed. It is a secondary, used because the primary
@@ -313,12 +317,12 @@ mod tests {
         targets.raise(volume, 300);
         assert_eq!(targets.next(volume, 200, true), Next::Fetch { to: 300 });
         assert_eq!(targets.next(volume, 300, false), Next::End);
-        assert!(targets.start(volume, 300, at(301, true)), "it may be started again");
+        assert!(targets.start(volume, 300, at(301, true)), "a finished fetch was not restarted");
         assert_eq!(targets.next(volume, 301, true), Next::End, "a sealed volume does not grow");
         let lost = VolumeId::from_raw(0x201).unwrap();
         assert!(targets.start(lost, 64, at(400, false)));
         assert!(!targets.start(lost, 64, at(300, true)));
-        assert_eq!(targets.next(lost, 300, true), Next::End, "the rest is lost");
+        assert_eq!(targets.next(lost, 300, true), Next::End, "the fetch must end at the sealed length");
     }
 
     #[test]
@@ -330,7 +334,7 @@ mod tests {
         assert!(targets.start(volume, 64, reached));
         targets.leave(volume);
         assert_eq!(targets.next(volume, 64, true), Next::End, "with bytes to fetch");
-        assert!(targets.start(volume, 64, reached), "it may be given back");
+        assert!(targets.start(volume, 64, reached), "the fetch was not restarted after the mirror came back");
         assert_eq!(targets.next(volume, 200, true), Next::Wait);
         targets.leave(volume);
         assert_eq!(targets.next(volume, 200, true), Next::End);

@@ -1,7 +1,8 @@
-//! Repairs the damaged ranges of a mirror: with the bytes of its source, or of a mirror in another datacenter.
+//! Repairs the damaged ranges of a mirror: the bytes come from the volume's own datacenter, or from a mirror in another
+//! datacenter.
 //!
-//! Invariants: only verified needles are written; a range that no copy can provide stays parked
-//! (closed-before-watermark).
+//! Invariants: only verified needles are written; a range that no copy can provide stays parked, which means that it is
+//! listed and holds back the data watermark (closed-before-watermark).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Repairs as many ranges as possible, and updates the parked ranges.
 pub(crate) async fn repair_mirror(inner: &Inner, volume: VolumeId) {
-    let _ = inner.volumes.recheck_damage(volume).await; // it may have been repaired before this start
+    let _ = inner.volumes.recheck_damage(volume).await; // the damage may have been repaired before this node restarted
     let Some(status) = inner.volumes.state(volume) else { return };
     let generation = status.header.generation;
     for part in damaged_parts(&status.damaged) {
@@ -57,7 +58,8 @@ async fn repair_part(inner: &Inner, (volume, generation): (VolumeId, FileGenerat
     false
 }
 
-/// The nodes of the volume's datacenter, its primary first, and then those of the others, which may have a mirror.
+/// The nodes that may have a copy of the volume. The primary comes first, then the other nodes of its datacenter, then
+/// the nodes of other datacenters.
 fn holders(inner: &Inner, volume: VolumeId) -> Vec<(Arc<Source>, Arc<Link>)> {
     let mut sources = inner.sources.all();
     sources.sort_by_key(|source| source.id() != volume.datacenter());

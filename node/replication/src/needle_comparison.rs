@@ -29,9 +29,9 @@ use crate::verification::fid_prefix;
 const PARTS: u64 = 16;
 /// The maximum number of needles in one reply.
 pub(crate) const NEEDLES_LISTED_MAX: usize = 4096;
-/// Deadline of one request: the source reads the index of the volume.
+/// The deadline of one request. It is long because the source reads the index of the volume.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Deletes that are under way arrive within this time.
+/// How long to wait for deletes that are still in transit, before a difference is examined.
 const DELETES_WAIT: Duration = Duration::from_secs(3);
 /// The maximum number of needles of one mirror that are listed as differences.
 const DIFFERENCES_MAX: usize = 100;
@@ -43,7 +43,7 @@ struct Mirror<'m> {
     link: Arc<Link>,
     volume: VolumeId,
     generation: FileGeneration,
-    /// Both have committed this many bytes.
+    /// The length that both the mirror and its source have committed.
     through: u64,
     rest: u32,
 }
@@ -57,7 +57,7 @@ impl Replication {
         let inner = &*self.inner;
         let status = inner.volumes.state(volume).filter(|status| status.mirror && !status.filling);
         let Some(status) = status.filter(|status| status.committed > VOLUME_HEADER_SIZE) else {
-            return Ok(()); // it was dropped or moved, is still fetched, or has no needle
+            return Ok(()); // the mirror was dropped or moved, is still being filled, or is empty
         };
         let source = inner.sources.get(volume.datacenter()).ok_or("its datacenter is no member")?;
         let primary = source.facts.lock().primaries.get(&volume).copied();
@@ -75,7 +75,7 @@ impl Replication {
         take_deletes(inner, &mirror.link.mirrors, volume, generation, 0).await?;
         let mut left = mirror.only_in_one(&differing).await?;
         if !left.0.is_empty() {
-            tracing::warn!(%volume, needles = left.0.len(), "a mirror's index misses needles: it is made again");
+            tracing::warn!(%volume, needles = left.0.len(), "rebuilding a mirror's index: needles are missing");
             inner.volumes.rebuild_index(volume).await.map_err(|error| error.to_string())?;
             let before = left.0.clone();
             left = mirror.only_in_one(&differing).await?;

@@ -1,4 +1,4 @@
-//! Finds the objects that needles belong to, so that operators read keys instead of offsets.
+//! Finds the objects that needles belong to, so that reports can show object keys instead of offsets.
 //!
 //! Invariant: only the partitions on this node are searched; failed lookups are cached too.
 
@@ -29,7 +29,7 @@ impl Inner {
         let (meta, wanted) = (self.meta.clone(), needles.clone());
         let search = move || {
             let mut owners = Vec::new();
-            // Other partitions are on other nodes only.
+            // Skip the partitions that have no replica on this node.
             for partition in meta.partitions().filter(|it| !it.is_catalog() && meta.is_here(*it)) {
                 let Ok(view) = meta.local_view(partition) else { continue };
                 owners.extend(needle_owners(&view, &wanted, OBJECTS_FOUND_MAX).unwrap_or_default());

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::ReplicationError;
 use crate::driver::Replication;
 
-/// The speed that estimates assume, in bytes per second: what two copies at a time reach on common disks and networks.
+/// The copy speed that estimates assume, in bytes per second. Two concurrent copies reach it on common disks and
+/// networks.
 const COPY_SPEED_ASSUMED: u64 = 100 << 20;
 
 /// A node of a datacenter and where it is reached. Field names are part of the API.
@@ -62,7 +63,7 @@ pub struct AddedNode {
     pub nodes: Vec<NodeEntry>,
 }
 
-/// A node that leaves or was given up, and what moves or is copied again.
+/// A node that is leaving or was given up, and the data that has to be moved or copied again as a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedNode {
     pub name: String,
@@ -87,7 +88,7 @@ impl Replication {
     pub async fn add_node(&self, node: NodeEntry) -> Result<AddedNode, ReplicationError> {
         let control = &self.inner.control;
         let id = control.add_node(node.clone().addresses()?).await.map_err(ReplicationError::Nodes)?;
-        // This node may not have applied yet what the leader has committed.
+        // Add the new node to the list explicitly, because the local map may not contain it yet.
         let present = control.map().into_iter().flat_map(|map| map.present().cloned().collect::<Vec<_>>());
         let mut nodes: Vec<NodeEntry> = present.filter(|node| node.id != id).map(|node| NodeEntry::of(&node)).collect();
         nodes.push(NodeEntry { id: id.0, ..node });

@@ -1,6 +1,6 @@
-//! Queries the data that other datacenters have from this one: its logs, whose entries every member keeps as received,
-//! and the mirrors of its volumes. A datacenter that restarts from its last node fetches back what that node is missing
-//! (`explicit-restart`).
+//! Queries the data that other datacenters have from this one. That data consists of this datacenter's logs, which
+//! every member keeps as received, and the mirrors of its volumes. A datacenter that restarts from its last node
+//! fetches back what that node is missing (`explicit-restart`).
 //!
 //! This module works without a running node. Invariant: every call has a deadline, and each node of a datacenter is
 //! queried once.
@@ -162,8 +162,8 @@ impl OwnLogs {
     }
 }
 
-/// The volumes of which `datacenter` has these mirrors. A mirror that was not created yet is left out, and so is a
-/// mirror whose node is down and has not reported to the responding node since that node started.
+/// The volumes of which `datacenter` has these mirrors. Two kinds of mirrors are left out: those that were not created
+/// yet, and those whose header is unknown because their node is down.
 ///
 /// # Errors
 /// A running node there has not yet reported the headers of its mirrors.

@@ -1,7 +1,8 @@
-//! Mirrors that are stalled at a range that fails its checks, and their immediate retry (ask-replicas-before-parking).
+//! Lists *parked* mirrors, and lets an operator retry them at once. A mirror is parked when a range of it keeps failing
+//! its checks (ask-replicas-before-parking).
 //!
-//! Nothing is ever abandoned here: a parked range holds W_data back until its bytes are durable
-//! (closed-before-watermark). Invariants: a retry changes no figure by itself, it only ends the range's pause.
+//! Nothing is ever abandoned here: a parked range holds the data watermark (W_data) back until its bytes are durable
+//! (closed-before-watermark). Invariant: a retry only ends the pause before the next fetch, and changes no other state.
 
 use serde::{Deserialize, Serialize};
 

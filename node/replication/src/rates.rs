@@ -1,8 +1,9 @@
-//! Rates from a window of readings of growing totals, and counts of the last minute.
+//! Computes rates from recent readings of growing totals, and counts the events of the last minute.
 //!
-//! It reads no clock; the monotonic time is passed in. Invariants: bounded by `READINGS_MAX` and `SLOTS`; a total that
-//! decreased (the lane has restarted) starts a new window instead of showing a negative rate. Idle periods, in which
-//! nothing was pending, are excluded: a rate that included them would make the time to catch up look longer than it is.
+//! It reads no clock; the monotonic time is passed in. Invariants: memory is bounded by `READINGS_MAX` and `SLOTS`; a
+//! total that decreased (the lane has restarted) starts a new window instead of showing a negative rate. Idle periods,
+//! in which nothing was pending, are excluded: a rate that included them would make the time to catch up look longer
+//! than it is.
 
 use std::collections::VecDeque;
 
@@ -12,7 +13,7 @@ const WINDOW_MS: u64 = 10_000;
 const READINGS_MAX: usize = 64;
 /// A reading that follows the last one by less than this is skipped.
 const READING_INTERVAL_MS: u64 = 250;
-/// Seconds of a minute.
+/// `MinuteCount` has one slot for each second of a minute.
 const SLOTS: usize = 60;
 
 /// Totals of one link at one moment.

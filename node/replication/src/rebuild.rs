@@ -104,8 +104,8 @@ impl Inner {
         self.control.rebuild().filter(|record| record.stage != RebuildStage::Complete)
     }
 
-    /// Why this datacenter can't list its volumes: other datacenters would treat the volumes that it does not know yet
-    /// as gone.
+    /// The reason to refuse a request for the volume list; `None` if the list is complete. Other datacenters would
+    /// treat every volume that is missing from the list as deleted.
     pub fn unknown_volumes(&self) -> Option<String> {
         let record = self.rebuild().filter(|record| record.stage == RebuildStage::Volumes)?;
         let since = record.began;
@@ -122,7 +122,7 @@ impl Inner {
         let known = reports.remove(&peer.datacenter);
         if is_silent {
             reports.insert(peer.datacenter, lost_report());
-            self.known_copies.forget(peer.datacenter); // loss budgets must not count them
+            self.known_copies.forget(peer.datacenter); // loss budgets must not count its lost copies
         }
         if known.is_some_and(|report| report.datacenter != 0) {
             tracing::error!(datacenter = %peer.datacenter, node = %peer.node, "a disk of another datacenter was lost");
@@ -169,7 +169,7 @@ impl Inner {
     async fn rebuild_further(&self, stage: RebuildStage) -> Result<(), String> {
         match stage {
             RebuildStage::Volumes => {
-                // `node.toml` may not name all current members.
+                // Ask the other datacenters for the member list first, because `node.toml` may be outdated.
                 let sources = self.sources.all();
                 let learned = join_all(sources.iter().map(|source| self.learn_members_from(source))).await;
                 let mut of_members = sources.iter().zip(learned).filter(|(source, _)| !self.is_given_up(source.id()));
@@ -272,7 +272,8 @@ impl Replication {
     pub fn rebuilds(&self) -> Vec<RebuildListing> {
         let inner = &self.inner;
         let reports = inner.observed.cached.lock().clone();
-        let others = reports.into_iter().filter(|(id, _)| inner.sources.contains(*id)); // not those that were given up
+        // Skip the datacenters that were given up.
+        let others = reports.into_iter().filter(|(id, _)| inner.sources.contains(*id));
         let others = others.filter_map(|(id, reply)| Some((id, reply.rebuild?)));
         let all = inner.rebuild_status().map(|status| (inner.own(), status)).into_iter().chain(others);
         let now_ms = inner.clock.wall().unix_ms();

@@ -1,13 +1,14 @@
 //! Reclaims the bytes of overwritten and deleted objects, and the log entries that every member has applied.
 //!
-//! Each partition queues its superseded rows. Its leader processes the rows that are older than stable-data and the
-//! longest read. It deletes the needles that this datacenter owns on all replicas, and then drops the rows in one
-//! committed command. Every datacenter does so with its own queue; mirrors get the deletes from the owner
-//! (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk space.
+//! Each partition queues its superseded rows. Its leader processes the rows whose replacement has reached every
+//! datacenter (stable-data), and that no running read can still need. It deletes the needles that this datacenter owns
+//! on all replicas, and then drops the rows in one committed command. Every datacenter does so with its own queue;
+//! mirrors get the deletes from the owner (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk
+//! space.
 //!
-//! Invariants: a row is dropped only when its needles are deleted durably on every replica; nothing else is kept, so
-//! that a new leader continues from the queue; rows whose volumes do not respond delay no others; `ReclaimPace` limits
-//! the work.
+//! Invariants: A row is dropped only when its needles are deleted durably on every replica. The queue is the only
+//! durable state, so a new leader continues from it. A volume that does not respond delays only its own rows.
+//! `ReclaimPace` limits the rate of the work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,14 +41,16 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long rows whose volumes did not respond wait before a retry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the losers of conflicts are checked again: their keys may have been deleted.
+/// How often the losers of conflicts are checked again. A loser is kept so that it can be restored, but its key may
+/// have been deleted since.
 const LOSERS_INTERVAL: Duration = Duration::from_secs(60);
-/// The queue is read from its start at least this often. A row that arrived late and lost is queued before rows that
-/// were already processed.
+/// The queue is read from its start at least this often. A write that arrives late and loses a conflict is queued
+/// before rows that were already processed.
 const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(600);
 /// Rows of a queue that are counted in one round, for the figures.
 const ROWS_COUNTED_MAX: usize = 20_000;
-/// Released entries that each log keeps: a datacenter whose disk was restored from a recent copy continues from them.
+/// The number of entries that each log keeps although every member has applied them. A datacenter whose disk was
+/// restored from a recent copy continues from them.
 const LOG_ENTRIES_KEPT: u64 = 1024;
 /// The most trimming commands to one log in one round.
 const TRIMS_IN_ROUND_MAX: usize = 16;
@@ -56,7 +59,7 @@ const COUNTS_IN_ROUND_MAX: usize = 64;
 /// The space of removed rows is freed after this many rows, or after this time if there are fewer.
 const COMPACT_AFTER_ENTRIES: u64 = 100_000;
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
-/// The same time while clients send requests and the disk has room.
+/// Replaces `COMPACT_INTERVAL` while clients send requests and the disk has room.
 const COMPACT_INTERVAL_BUSY: Duration = Duration::from_secs(900);
 /// A lag of stable-data above this is given as the reason for waiting.
 const LAG_MS_SHOWN: u64 = 20_000;
@@ -227,7 +230,8 @@ impl Replication {
         let pace = ReclaimPace::new(Instant::now(), self.inner.meta.request_count()).into();
         let unread = Mutex::default();
         let worker = Worker { inner: self.inner, replicas, pace, unread, has_completed_renames: false.into() };
-        // A round or a compaction can take a minute. The wait for reads must not begin that much later.
+        // Run the three loops concurrently. A round or a compaction can take a minute, and must not delay
+        // `follow_reads`.
         futures::join!(worker.follow_reads(), worker.work(), compact(&worker));
     }
 
@@ -274,8 +278,8 @@ impl Worker {
             let (led, stable_data) = (self.led(), self.inner.stable.lock().times().data);
             reads.retain(|partition, _| led.contains(partition));
             let unread = led.into_iter().filter_map(|partition| {
-                // Nothing that is still to be applied here supersedes a row at or below the closed timestamp.
-                // Stable-data alone does not guarantee that in a cluster of one datacenter.
+                // Also limit the time to the closed timestamp, because no future entry supersedes a row at or below it.
+                // In a cluster of one datacenter, stable-data alone does not guarantee that.
                 let closed = queries::state(&self.inner.meta.local_view(partition).ok()?).ok()?.closed;
                 let reads = reads.entry(partition).or_default();
                 Some((partition, reads.advance(self.inner.monotonic_ms(), stable_data.min(closed))))
@@ -291,7 +295,8 @@ impl Worker {
         loop {
             tokio::time::sleep_until(began + ROUND_INTERVAL).await;
             began = Instant::now();
-            // A full disk is no reason to wait, because reclaim frees space on it.
+            // Wait only for the feature level and a control leader. Keep working on a full disk, because reclaim frees
+            // space on it.
             if inner.control.feature_level() < RECLAIM_LEVEL || !inner.control.is_led() {
                 continue;
             }
@@ -329,7 +334,7 @@ impl Worker {
         self.inner.meta.separate_tombstones(partition).await.map_err(in_words)
     }
 
-    /// Counts the rows that an earlier release has written, a limited number at a time.
+    /// Adds the rows that an earlier release has written to the usage of their buckets, a limited number at a time.
     async fn count_usage(&self, partition: PartitionId) -> Result<(), String> {
         let view = self.inner.meta.local_view(partition).map_err(in_words)?;
         if partition.is_catalog() || queries::is_usage_counted(&view).map_err(in_words)? {
@@ -344,13 +349,15 @@ impl Worker {
         Ok(())
     }
 
-    /// `one-owner-after-a-move`: a datacenter that has lost some of its entries may have two names with the same bytes.
+    /// Whether the renames from before a loss of log entries are complete. Until then two names may share the same
+    /// bytes, so no bytes may be deleted (`one-owner-after-a-move`).
     async fn has_completed_renames(&self, partition: PartitionId) -> Result<bool, String> {
         let state = queries::state(&self.inner.meta.local_view(partition).map_err(in_words)?).map_err(in_words)?;
         if state.incarnation == Incarnation(0) || self.has_completed_renames.load(Ordering::Relaxed) {
             return Ok(true);
         }
-        // Rows are due only when every partition has begun to copy what it has lost.
+        // Do not check the renames before any rows are due. Only then has every partition begun to copy what it has
+        // lost.
         if self.unread(partition) == Timestamp::ZERO {
             return Ok(false);
         }
@@ -425,7 +432,7 @@ impl Worker {
                 return Some((volume, reason));
             }
         }
-        self.inner.control.volume(volume)?; // otherwise it was dropped with everything in it
+        self.inner.control.volume(volume)?; // an unknown volume was dropped, so nothing is left to delete
         for keys in needles.keys.chunks(KEYS_IN_CALL_MAX) {
             if let Err(error) = self.replicas.delete_all(volume, keys.to_vec(), needles.end_offset).await {
                 return Some((volume, error.to_string()));

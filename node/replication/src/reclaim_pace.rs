@@ -1,10 +1,10 @@
-//! How fast a node processes the reclaim queues.
+//! Sets how fast a node processes the reclaim queues, which list the overwritten and deleted data to be removed.
 //!
 //! Reclaim uses the same processors, logs and volumes as the clients. On an idle node it works in large batches. While
 //! clients send requests, it works in small batches at even intervals, so that no request waits for long.
 //!
-//! Invariants: the rate is at most `ROWS_PER_SECOND_MAX`; a full disk, and a queue that does not keep up, get that
-//! rate also while clients send requests.
+//! Invariants: the rate is at most `ROWS_PER_SECOND_MAX`; if the disk is full or a queue falls behind, reclaim runs at
+//! that rate even while clients send requests.
 
 use std::time::Duration;
 
@@ -14,9 +14,11 @@ use tokio::time::Instant;
 const ROWS_PER_SECOND_MAX: u64 = 50_000;
 /// While clients send requests, this many rows per second are processed, plus one row for each request.
 const ROWS_PER_SECOND_BUSY: u64 = 5_000;
-/// A queue that has had due rows for this long is processed at full speed. Other nodes and datacenters add rows too.
+/// A queue that has had due rows for this long is processed at full speed. The reduced speed follows only this node's
+/// requests, but other nodes and datacenters add rows too.
 const BEHIND_MAX: Duration = Duration::from_secs(300);
-/// A node with fewer requests per second is idle. Its own workers send some requests too.
+/// A node with fewer requests per second is idle. The limit is above zero because the node's own workers send requests
+/// too.
 const REQUESTS_PER_SECOND_IDLE: u64 = 50;
 /// The rate of requests is measured over at least this time.
 const MEASURED_FOR: Duration = Duration::from_millis(200);
@@ -58,7 +60,7 @@ impl ReclaimPace {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Speed {
     Full,
-    /// For clients.
+    /// Slower and in small batches, to leave capacity for clients.
     Reduced,
 }
 

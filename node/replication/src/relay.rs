@@ -4,8 +4,8 @@
 //! `replicator::RelayChoice` selects the relay, and both lanes follow that choice. This module serves the volumes of
 //! another datacenter as this one knows them, and keeps what the fetches of mirrors need to know about the relay.
 //!
-//! Invariants: a relay repeats what the origin has reported, never more, so that W_data at the destination is correct;
-//! it sends only bytes that its own mirror has verified.
+//! Invariants: a relay repeats what the origin has reported, never more, so that the data watermark (W_data) at the
+//! destination is correct; it sends only bytes that its own mirror has verified.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use tokio::time::Instant;
 use crate::driver::Inner;
 use crate::sources::{Link, Source};
 
-/// How long a call to a relay waits for news: the origin is preferred as soon as it responds again.
+/// How long a call to a relay waits for news. It is short so that the lanes return to the origin soon after it responds
+/// again.
 pub(crate) const RELAY_WAIT: Duration = Duration::from_secs(1);
 /// The shortest time between two lists of one long poll.
 const LIST_LINGER: Duration = Duration::from_millis(20);
@@ -155,9 +156,10 @@ impl Inner {
                 Ok(Err(_)) | Err(_) => break,
             }
         }
-        let version = *moved.borrow_and_update() + 1; // before the volumes, so that no change is missed
+        // Read the version before the volumes, so that no change is missed.
+        let version = *moved.borrow_and_update() + 1;
         let (registry_closed, mut volumes) = match self.departures.adopted.contains(origin.id()) {
-            true => (0, BTreeMap::new()), // the mirrors are all that counts
+            true => (0, BTreeMap::new()), // a forgotten datacenter has only its mirrors left
             false => {
                 let known = origin.known_volumes.lock();
                 (known.registry_closed, known.volumes.clone())

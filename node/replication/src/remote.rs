@@ -138,7 +138,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Replication {
-    /// Waits until the needle has arrived by the blob lane; for ever when its volume has no mirror here.
+    /// Waits until the needle has arrived in the local mirror. Never returns if its volume has no mirror here.
     async fn arrival(&self, fid: Fid, range: Range<u32>) -> Bytes {
         let volumes = &self.inner.volumes;
         let mut changed = volumes.changed();
@@ -240,8 +240,8 @@ impl RemoteBuckets for Replication {
     ) -> Result<WriteFreezeOutcome, RemoteError> {
         let unreachable = |datacenter: String, reason| RemoteError::Unreachable { datacenter, reason };
         if self.inner.has_final_log(attempt.datacenter).await {
-            // Everything that its catalog had committed is here. An attempt that did not commit there will never
-            // commit.
+            // The datacenter that made the attempt is gone, so decide locally. Everything that its catalog had
+            // committed is here. An attempt that did not commit there will never commit.
             let outcome = meridian_object::write_freeze_outcome(&self.inner.meta, bucket, attempt).await;
             return outcome.map_err(|error| unreachable(format!("{}", attempt.datacenter), error.to_string()));
         }
@@ -292,9 +292,9 @@ impl Holder {
 }
 
 impl Replication {
-    /// Nodes of this datacenter that hold the volume, then those of the other datacenters: the owner's primary first,
-    /// and datacenters and nodes that do not respond last. These are still queried, but no read waits for them first. A
-    /// node without the volume responds at once.
+    /// The nodes to query for a needle, in order. First come the nodes of this datacenter that hold the volume, then
+    /// the owner's primary, then the other remote nodes. Datacenters and nodes that do not respond come last, so that
+    /// they do not delay the read. Querying a node without the volume is cheap, because it responds at once.
     fn holders(&self, fid: Fid) -> VecDeque<Holder> {
         let inner = &self.inner;
         let volume = inner.control.volume(fid.volume);

@@ -24,7 +24,8 @@ use crate::reclaim::{RECLAIM_LEVEL, in_words};
 
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
-/// The datacenter that renames has this long to remove the old name itself, even if its coordinator has failed.
+/// How long the renaming datacenter gets to remove the old name itself. It is long enough to cover a failure of the
+/// node that coordinates the rename.
 const LEFT_AFTER_MS: u64 = 40_000;
 /// Renames that are checked together.
 const RENAMES_IN_BATCH: usize = 128;
@@ -95,7 +96,8 @@ impl Inner {
                 }
             }
         }
-        // A removal after `known_through` is not settled, so its rename is still open if its new name has arrived.
+        // Restore each old name whose new name never arrived. A removal after `known_through` is not settled yet. So if
+        // its new name had arrived, the rename would still be open and listed in `renamed`.
         for partition in partitions() {
             let mut after = known_through;
             loop {
@@ -125,7 +127,8 @@ impl Inner {
         let restored = self.meta.propose(partition, request, Operation::restore_old_name(name), Timestamp::ZERO).await;
         match restored.map_err(in_words)? {
             Outcome::Stored { .. } => tracing::info!(%key, "an object has its old name again: its new one was lost"),
-            Outcome::NoSuchVersion | Outcome::BucketGone => {} // it was restored, or written since
+            // The name is already restored, or was written again since.
+            Outcome::NoSuchVersion | Outcome::BucketGone => {}
             other => return Err(format!("the old name {key} can't be restored now: {other:?}")),
         }
         Ok(())

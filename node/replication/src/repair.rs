@@ -117,12 +117,12 @@ impl Replication {
     /// Why control did not commit it.
     pub async fn pause_repair(&self, paused: bool) -> Result<RepairListing, ReplicationError> {
         self.inner.control.pause_repair(paused).await?;
-        // What this node has applied may be a moment older than what the leader has committed.
+        // Report the requested value of `paused`, because this node may not have applied the change yet.
         Ok(RepairListing { paused, ..self.repair().await })
     }
 }
 
-/// Bytes of a sealed volume; an open one is sealed before it is copied.
+/// The size of a sealed volume, in bytes. An open volume counts as 0, because it is sealed before it is copied.
 fn size(volume: &VolumeRecord) -> u64 {
     volume.sealed_length.unwrap_or(0)
 }

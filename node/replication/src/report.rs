@@ -1,10 +1,10 @@
 //! The report that a datacenter makes about itself. The status screen uses it for that datacenter's row and its
 //! incoming links.
 //!
-//! Invariants: W_meta and W_data are the last committed ones (status-from-destination), and only data that they cover
-//! counts as complete; the reported log heads and volume sizes include every write that this datacenter has
-//! acknowledged.
-//! Nothing here waits.
+//! Invariants: the watermarks of metadata (W_meta) and of data (W_data) are the last committed ones
+//! (status-from-destination), and only data that they cover counts as complete; the reported log heads and volume sizes
+//! include every write that this datacenter has acknowledged. A report waits at most `SIBLING_DEADLINE` (700 ms) for
+//! the other nodes of the datacenter.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -210,7 +210,7 @@ fn severity(state: LinkState) -> u8 {
     }
 }
 
-/// This node's own knowledge, at most `age_ms_max` old: computing it reads logs and conflicts.
+/// The report of this node alone, at most `age_ms_max` old. It is cached because computing it reads logs and conflicts.
 pub(crate) fn recent_report(inner: &Inner, age_ms_max: u64) -> Arc<StatusReply> {
     inner.observed.recent.get(inner.monotonic_ms(), age_ms_max, || node_report(inner))
 }
@@ -294,7 +294,7 @@ fn own_log(inner: &Inner) -> OwnLog {
             }
         }
         if !is_led_here {
-            continue; // each is counted by its leader
+            continue; // only the leader counts a partition's conflicts, so that they count once
         }
         own.conflicts += queries::state(&view).map_or(0, |state| state.conflicts);
         let of_the_day = queries::conflicts(&view, Some(yesterday), CONFLICTS_COUNTED_MAX);
@@ -458,8 +458,8 @@ fn link_state(facts: &SourceFacts, pending_entries: u64) -> (LinkState, String) 
         }
     }
     match (&facts.metadata_lane, &facts.blob_lane) {
-        (LaneState::Failing { reason }, _) => (LinkState::Down, format!("metadata does not come: {reason}")),
-        (_, LaneState::Failing { reason }) => (LinkState::Down, format!("bytes do not come: {reason}")),
+        (LaneState::Failing { reason }, _) => (LinkState::Down, format!("can't fetch metadata: {reason}")),
+        (_, LaneState::Failing { reason }) => (LinkState::Down, format!("can't fetch bytes: {reason}")),
         (LaneState::Untried, _) => (LinkState::Unspecified, "not connected yet".to_owned()),
         _ => {
             let backing_off = facts.streams.iter().find_map(|(partition, state)| match state {
@@ -483,7 +483,7 @@ pub(crate) fn held_back_by(inner: &Inner, source: &Source, wanted: Timestamp) ->
         let partition = inner.slowest_partition(source.id()).map_or(PartitionId(0), |(partition, _)| partition);
         format!("metadata is {} behind (partition {partition})", short_duration(wanted.ms_since(meta)))
     } else if let Some(name) = slowest_sibling(inner, source) {
-        // Only that node knows the cause: this one's own mirrors may all be complete.
+        // Name only the slowest node. The cause is not known here, because this node's mirrors may all be complete.
         format!("bytes are {} behind (the mirrors of node {name})", short_duration(wanted.ms_since(data)))
     } else {
         let by = match facts.watermark.held_by() {

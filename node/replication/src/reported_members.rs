@@ -34,7 +34,7 @@ impl ReportedMembers {
         self.0.lock().get(&datacenter).is_some_and(|row| !row.state.is_accepted())
     }
 
-    /// The name of a member that `is_connected` does not know.
+    /// The name of a reported member for which `is_connected` returns false.
     fn unconnected(&self, is_connected: impl Fn(DatacenterId) -> bool) -> Option<String> {
         let known = self.0.lock();
         let mut members = known.values().filter(|row| row.state.is_accepted());

@@ -5,7 +5,7 @@
 //! becomes complete. Such a mirror is not moved when this node goes silent.
 //!
 //! Invariant: a volume is omitted from the list only after it was processed; every `LIST_INTERVAL` all volumes are
-//! listed, regardless of the token.
+//! listed, even if the source's token (a hash of its sealed volumes) is unchanged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl SealedVolumes {
             self.listed = Some((token, Instant::now(), mirrors_here(inner, source)));
         }
         if inner.siblings.is_empty() {
-            return; // no other node could take the mirrors over
+            return; // a single node never moves mirrors, so it need not record which are complete
         }
         for volume in volumes.iter().filter(|volume| volume.sealed && !inner.control.is_whole_mirror(volume.id)) {
             self.growing.insert(volume.id, volume.committed);

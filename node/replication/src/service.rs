@@ -133,7 +133,8 @@ fn own_volume(inner: &Inner, record: &meridian_control::VolumeRecord) -> (Option
     }
     let Some(sibling) = inner.siblings.get(record.primary) else { return (None, true) };
     let state = sibling.volume(record.id).filter(|state| !state.mirror);
-    // `unsettled` can be false here: the caller uses it only in responses of the primary, to detect lost bytes.
+    // Always report `unsettled: false` for another node's volume. The caller uses the flag to detect lost bytes, and
+    // does so only when the primary itself responds.
     let report = state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: false });
     (report, !sibling.is_known())
 }
@@ -345,7 +346,7 @@ impl ReplicationRpc for ReplicationService {
                 Err(_) => break,
             }
         }
-        let version = *moved.borrow_and_update(); // before the states, as in `list_volumes`
+        let version = *moved.borrow_and_update(); // read before the states, so that no change is missed
         let report = inner.recent_lags().into_iter();
         let lags = report.map(|(id, durable_through)| ToldLag { datacenter: u32::from(id.get()), durable_through });
         let (volumes, sealed_token) = node_volumes(&inner.volumes, request.sealed_known);
@@ -610,7 +611,8 @@ pub(crate) async fn await_watermark(
 fn has_news(inner: &Inner, request: &PullLogsRequest, seen: &mut BTreeMap<u32, u64>) -> Result<bool, Status> {
     for cursor in &request.cursors {
         let partition = fields::partition("partition", cursor.partition)?;
-        // Read before the check: what is applied between the two is checked again, never missed.
+        // Read the applied index before `look`. An entry that is applied in between is then checked again, and not
+        // missed.
         let applied = inner.meta.applied(partition).ok().filter(|_| is_served(inner, partition));
         if applied.is_some() && seen.get(&cursor.partition) == applied.as_ref() {
             continue;
@@ -675,7 +677,7 @@ fn look(inner: &Inner, cursor: &PartitionCursor) -> Result<Look, Status> {
     if !is_known(inner, partition) {
         return Ok(Look::Refused(Refusal::NoSuchPartition, format!("there is no partition {partition}")));
     }
-    // Any replica may respond: what it has applied is committed.
+    // A follower may respond too, because everything that it has applied is committed.
     if !is_served(inner, partition) {
         return Ok(Look::Refused(Refusal::NotServing, format!("partition {partition} is not served by this node")));
     }

@@ -1,7 +1,7 @@
 //! The other nodes of this datacenter, from which this one requests bytes and the state of their volumes.
 //!
 //! Each node follows all others in a long poll, so that any of them can report every volume to another datacenter. The
-//! last report of a silent node is kept: it was true, and only becomes outdated.
+//! last report of a silent node is kept, because a report can be outdated but never wrong.
 //!
 //! Invariants: the state of a volume comes from its primary; a node is queried only for what is on its own disks; the
 //! node that holds a volume is read from control and never guessed.
@@ -60,8 +60,8 @@ pub struct Sibling {
     channel: Channel,
     /// The files on that node, once it has reported them.
     volumes: Mutex<Option<Volumes>>,
-    /// Its wall clock. A delayed response, as from a frozen process, makes it look behind: the greatest of several
-    /// readings is used.
+    /// Readings of the node's wall clock. A delayed response, such as one from a frozen process, makes the clock seem
+    /// behind. So the greatest of several readings is used.
     clock: Mutex<ClockOffset>,
     /// The last request got no response: reads try other nodes first. The next response that `follow` receives clears
     /// it.
@@ -164,7 +164,7 @@ type ById = BTreeMap<NodeId, Arc<Sibling>>;
 pub struct Siblings(RwLock<Arc<ById>>);
 
 impl Siblings {
-    /// From now on these are the other nodes. Returns those that are new.
+    /// Sets the other nodes. Returns those that are new.
     ///
     /// # Errors
     /// An address or a name is not valid: nothing changes.
@@ -225,7 +225,7 @@ pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
     let (mut known_version, mut pause) = (0, limits.backoff_min);
     while inner.siblings.includes(&sibling) {
         let wait_ms = limits.long_poll.as_millis() as u32;
-        // Only another datacenter mirrors volumes, and so has a lag to report.
+        // The request leaves `durable_through` at zero, because only another datacenter has a lag to report.
         let caller = inner.config.local.caller();
         let request = VolumesRequest { caller, known_version, wait_ms, sealed_known, ..VolumesRequest::default() };
         let mut client = sibling.client();
@@ -245,7 +245,8 @@ pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
                         inner.volumes_moved.send_modify(|version| *version += 1);
                     }
                     if change.has_grown {
-                        // W_data of its bytes waits for the volumes and partitions of every node.
+                        // Advance this node's closed timestamps soon. Other datacenters count the new bytes as
+                        // replicated only after every node here has closed its volumes and partitions.
                         inner.siblings_moved.store(true, Ordering::Relaxed);
                         inner.meta.close_soon();
                     }
@@ -255,7 +256,8 @@ pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
             };
         tracing::debug!(node = %sibling.name, reason, "can't list the volumes of a node of this datacenter");
         sibling.failed();
-        *sibling.clock.lock() = ClockOffset::default(); // its clock may be set before it returns
+        // Discard the clock readings, because the node's clock may be reset before it responds again.
+        *sibling.clock.lock() = ClockOffset::default();
         (known_version, sealed_known) = (0, 0); // versions of an earlier start of the node are meaningless
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(limits.backoff_max);
@@ -266,7 +268,8 @@ fn committed(volumes: &Volumes) -> u64 {
     volumes.values().map(|volume| volume.committed).sum()
 }
 
-/// Other datacenters report their lag to the node that they pull from; the writers of this node wait for them too.
+/// Applies the lags that a sibling passes on. Other datacenters report their lag only to the node that they pull from,
+/// but writers must be slowed on every node.
 fn take_lags(inner: &Inner, reply: &NodeVolumesReply) {
     for lag in &reply.lags {
         if let Ok(destination) = fields::datacenter("datacenter", lag.datacenter) {

@@ -1,4 +1,5 @@
-//! The other datacenters that this node replicates with. They change while the node runs: one joins, or is forgotten.
+//! The other datacenters that this node replicates with. Each is called a *source*. The set changes at run time, when a
+//! datacenter joins or is forgotten.
 //!
 //! Callers get the current sources. A source that was removed in the meantime stays usable for the calls that have
 //! begun; its tasks have ended.
@@ -51,7 +52,7 @@ impl SourceMap {
         let tasks = start(&source);
         match self.0.write().get_mut(&id) {
             Some(entry) => entry.tasks = tasks,
-            None => tasks.iter().for_each(AbortHandle::abort), // it was removed at once
+            None => tasks.iter().for_each(AbortHandle::abort), // the source was removed while its tasks started
         }
     }
 

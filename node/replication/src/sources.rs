@@ -33,7 +33,7 @@ pub struct Link {
     channel: Channel,
     /// For reads on behalf of waiting clients.
     pub bulk: Arc<BulkClient>,
-    /// For mirrors, which may wait at the node: separate connections, so that they delay no read.
+    /// Separate connections for mirror fetches. These may wait at the remote node, and must not delay client reads.
     pub mirrors: Arc<BulkClient>,
     /// The last call got no response: other nodes are preferred while there are any.
     failing: AtomicBool,
@@ -192,8 +192,8 @@ impl SourceFacts {
     }
 }
 
-/// The source's wall clock relative to our monotonic one: a jump of our own wall clock then shows at once, and is not
-/// hidden by earlier readings.
+/// The source's wall clock relative to our monotonic clock. With that reference, a jump of our own wall clock shows at
+/// once, and is not hidden by earlier readings.
 ///
 /// A response's transit makes the source look behind and never ahead, so the greatest reading of the last minute is the
 /// most accurate. On a slow link, smaller readings would hide lag.
@@ -346,8 +346,8 @@ impl Source {
         in_order.swap_remove(failures % in_order.len())
     }
 
-    /// The node to pull a partition's log from: the preferred one if it has a replica, otherwise one that has. Once a
-    /// node has refused, all are tried in turn, and the one that serves is kept.
+    /// The node to pull a partition's log from. This is the preferred node if it has a replica, and otherwise another
+    /// node with a replica. After a refusal, all nodes are tried in turn until one serves the partition.
     pub fn link_for(&self, partition: PartitionId) -> Arc<Link> {
         let nodes = self.nodes();
         let Some(group) = nodes.groups.get(usize::from(partition.0)).filter(|_| !partition.is_catalog()) else {

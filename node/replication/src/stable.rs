@@ -1,6 +1,7 @@
-//! Stable times in a node: requests every other member's committed report, computes what all have (`StableView`), and
-//! commits it in the partitions that this node leads. The commit releases tombstones, and the data that rows keep to
-//! detect concurrent writes (reclaim-after-all-members, concurrency-without-clocks).
+//! Computes the stable times, up to which every datacenter has every write. The node requests each other member's
+//! committed report, combines the reports (`StableView`), and commits the result in the partitions that it leads. The
+//! commit releases tombstones, and the data that rows keep to detect concurrent writes (reclaim-after-all-members,
+//! concurrency-without-clocks).
 //!
 //! The result is durable only in the partitions; the reports are requested again after a start. Invariants: an
 //! unreachable member counts with its last report, which is a lower bound; one that never reported counts as zero
@@ -70,7 +71,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
 
 async fn follow_members(inner: &Inner) {
     let asked = inner.sources.all().into_iter().map(|source| async move {
-        // Watermarks are committed: every node of a datacenter has the same.
+        // One node's report is enough. Watermarks are committed, so every node of a datacenter has the same ones.
         let request =
             StatusRequest { caller: inner.config.local.caller(), node_only: true, age_ms_max: REPORT_AGE_MS_MAX };
         let mut client = source.client();
@@ -146,14 +147,15 @@ fn log_feature_level(inner: &Inner) -> FeatureLevel {
     let levels = inner.feature_levels.lock().clone();
     let others = inner.sources.ids().into_iter().map(|other| {
         let reported = levels.get(&other).copied();
-        // A datacenter that was added has not started yet, or reports the first level while it starts.
+        // A datacenter with a catalog row has at least `DATACENTERS_LEVEL`. Do not rely on its report, because a new
+        // datacenter may not run yet, or may report the lowest level while it starts.
         if inner.has_row(other) { Some(reported.unwrap_or_default().max(DATACENTERS_LEVEL)) } else { reported }
     });
     FeatureLevel::in_force(others.chain([Some(inner.control.feature_level())]))
 }
 
 impl Replication {
-    /// Everything stamped at or below it is durable in every member that has to store it, as far as this node knows.
+    /// The time up to which every write is durable in every member that has to store it, as far as this node knows.
     pub fn durable_everywhere(&self) -> Timestamp {
         self.inner.stable.lock().times().data
     }

@@ -1,9 +1,10 @@
-//! The status of replication: how far each datacenter is behind each other one, from every datacenter's own committed
-//! report. It is the same from every region. A datacenter that does not respond in time is shown with its last report,
-//! marked stale. It is called slow if it still responds to other calls, and unreachable otherwise.
+//! Builds the replication status, which shows the lag between each pair of datacenters. The figures come from each
+//! datacenter's own committed report, so every region shows the same status. A datacenter that does not respond in time
+//! is shown with its last report, marked stale. It is called slow if it still responds to other calls, and unreachable
+//! otherwise.
 //!
-//! `report` creates a datacenter's report, `exposure` computes what would be lost with one, and `verdict` chooses the
-//! text. Invariants: a cell is the destination's own report, with its age; the source never assumes more than the
+//! `report` creates a datacenter's report, `exposure` computes what would be lost with one, and `health` chooses the
+//! headline. Invariants: a cell is the destination's own report, with its age; the source never assumes more than the
 //! destination has reported (status-from-destination). Lag is measured at the time of the request against the source's
 //! clock as this node knows it.
 
@@ -30,7 +31,8 @@ use crate::sources::Source;
 
 /// How long the status screen waits for a datacenter's report before it shows the last one as stale.
 const SCREEN_WAIT: Duration = Duration::from_millis(1500);
-/// How long a busy datacenter may take for the report that is kept here. A cut link fails sooner (`LinkTimings`).
+/// The deadline of the periodic background request for a report. It allows for a busy datacenter. A cut link fails
+/// sooner (`LinkTimings`).
 const REPORT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// `meridian replication status`; field names are an interface (docs/reference/metrics.md).
@@ -75,7 +77,7 @@ pub struct DatacenterStatus {
     /// The replication log that it keeps: bytes, estimated from some of its entries, and the age of its oldest one.
     pub log_bytes: u64,
     pub log_oldest_age_ms: Option<u64>,
-    /// The log size above which a warning is shown, and the time until the log reaches it at its average rate.
+    /// The configured size limit of the log, and the time until the log reaches it at its average rate.
     #[serde(default)]
     pub log_retain_bytes: u64,
     #[serde(default)]
@@ -144,7 +146,7 @@ pub struct LinkStatus {
     pub from: String,
     pub to: String,
     pub state: LagState,
-    /// Milliseconds since the Unix epoch of W_meta.
+    /// The metadata watermark (W_meta), in milliseconds since the Unix epoch.
     pub applied_through_ms: u64,
     pub durable_ms: Option<u64>,
     pub slowest_partition: String,

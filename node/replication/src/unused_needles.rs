@@ -5,7 +5,7 @@
 //! The leader of each partition raises its *horizon*: from then on `apply` refuses new references to needles stamped at
 //! or below it. Each node then searches the volumes that it leads. A needle that is older than the horizons of all
 //! partitions and is unreferenced will never be referenced (horizon-before-sweep). Blobs have no row; they are
-//! recognised by their head.
+//! recognised by the header at the start of their needle.
 //!
 //! No index leads from a needle to its row, so a search reads the object rows of all partitions. It covers only volumes
 //! that may contain such needles (`Replicas::with_unknown_writes`): if no write fails, there is only one search after
@@ -159,7 +159,7 @@ impl Search {
         let noted = self.replicas.with_unknown_writes(&led);
         let before = std::mem::replace(&mut self.noted_before, noted.clone());
         for volume in noted.into_iter().chain(before).filter(exists) {
-            // What an earlier process has written may be committed only later.
+            // Include bytes that are durable but not committed. Bytes written before a restart may be committed later.
             let written = inner.volumes.state(volume).map_or(0, |state| state.durable.max(state.committed));
             self.unsearched.insert(volume, written);
         }
@@ -190,9 +190,9 @@ impl Search {
             (greatest, closed) = (greatest.max(of_partition), closed.min(closed_at));
             (horizon, used) = (horizon.min(of_partition), found);
         }
-        // An object that was renamed meanwhile may be in no view, if the view of its new partition is older than the
-        // move. The old partition then has a mark with its needles, until the horizon has passed the move
-        // (one-owner-after-a-move).
+        // Give up if any horizon has passed the oldest view. An object that was renamed during the scan may be missing
+        // from the view of its new partition. Its old partition keeps a mark with its needles, but only until the
+        // horizon passes the rename (one-owner-after-a-move).
         if greatest > closed {
             return Err("the rows were read for longer than a write may take".to_owned());
         }
@@ -204,7 +204,8 @@ impl Search {
 
     async fn search(&mut self, volume: VolumeId, horizon: Timestamp, known: Vec<NeedleKey>) -> Result<(), String> {
         let inner = &self.replication.inner;
-        // Blobs expire by this clock: a wrong clock would delete blobs that must still be readable.
+        // Do not search while the clock is untrusted. Blobs expire by it, so a wrong clock would delete blobs that must
+        // still be readable.
         if let Some(refusal) = inner.clock.refusal() {
             return Err(in_words(refusal));
         }
@@ -237,7 +238,8 @@ impl Search {
                 bytes += unused.iter().map(|needle| needle.end_offset - needle.offset).sum::<u64>();
             }
             if let Some(young) = young {
-                searched.through = needles[young].offset; // stamps rise with the offsets
+                // Stamps rise with the offsets, so all later needles are above the horizon too.
+                searched.through = needles[young].offset;
                 break;
             }
             tokio::time::sleep(began.elapsed() * REST_FACTOR).await;

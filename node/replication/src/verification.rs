@@ -131,7 +131,8 @@ pub(crate) struct Shared {
     pub repaired: u64,
     pub repaired_damage: VecDeque<DamageListing>,
     pub runs: Vec<(Instant, VerificationRun)>,
-    /// Volumes whose data file was deleted and is not restored yet: an open volume is sealed first.
+    /// Volumes whose data file was deleted and is not restored yet. An open volume must be sealed before its file can
+    /// be restored.
     pub deleted_files: BTreeSet<VolumeId>,
     /// The objects of damaged needles, by bucket and key, and None for those that were not found.
     pub objects: BTreeMap<(VolumeId, NeedleKey), Option<(String, String)>>,
@@ -247,7 +248,7 @@ impl Shared {
     }
 }
 
-/// A fid without its cookie: whole bytes of the needle's key.
+/// A fid without its cookie. The needle key is padded to an even number of hex digits, as in a full fid.
 pub(crate) fn fid_prefix(volume: VolumeId, needle: NeedleKey) -> String {
     let digits = format!("{:x}", needle.0);
     format!("{volume},{}{digits}", if digits.len().is_multiple_of(2) { "" } else { "0" })

@@ -1,8 +1,8 @@
 //! Reads the volumes on this node again, within `timing.verify_days`, and repairs what is damaged.
 //!
-//! `VerifyRound` selects what is read next; `VolumeCheck` reads it. Damage is repaired at once: replicas from other
-//! replicas and from mirrors, mirrors from their source and from other mirrors. Damage that no copy can repair is
-//! listed with its object, and retried.
+//! `VerifyRound` selects what is read next; `VolumeCheck` reads it. Damage is repaired at once. A replica is repaired
+//! from other replicas or from mirrors, and a mirror from its source or from other mirrors. Damage that no copy can
+//! repair is listed with its object, and retried.
 //!
 //! Invariants: the worker sleeps for `REST_FACTOR` times as long as each read took, so that clients have priority on a
 //! busy disk; its position is stored, so that a restart continues.
@@ -73,7 +73,7 @@ struct Worker {
     /// The check in progress. It is kept so that the next step does not verify the volume's header and metadata files
     /// again.
     check: Option<VolumeCheck>,
-    /// When damaged volumes are tried again, and how many ranges were reported.
+    /// For each damaged volume, the time of the next repair attempt, and the number of ranges that were last logged.
     retry_at: BTreeMap<VolumeId, (Instant, usize)>,
 }
 
@@ -295,7 +295,7 @@ impl Worker {
         }
     }
 
-    /// The next requested verification.
+    /// The next requested verification. The inner value is its volume, or `None` for all volumes.
     fn requested(&self) -> Option<Option<u32>> {
         let shared = self.inner.verification.shared.lock();
         shared.runs.iter().find(|(_, run)| !run.ended).map(|(_, run)| run.volume)

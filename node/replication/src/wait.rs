@@ -1,10 +1,10 @@
-//! `replication wait`: blocks until everything acknowledged so far is in other datacenters: metadata, bytes and
-//! catalog.
+//! `replication wait`: blocks until other datacenters have the metadata, bytes and catalog changes of every write
+//! acknowledged so far.
 //!
-//! Each origin determines its "now": it closes its partitions, its volumes and its registry at a fresh stamp, so that
-//! the result covers everything that it had acknowledged before. A session's token contains the timestamps itself, and
-//! needs no request. An origin always has its own writes. A member that does not respond for `SILENCE_MAX` fails the
-//! call, unless `from` leaves it out.
+//! An *origin* is a datacenter whose writes are awaited. Each origin determines its own "now". To do so it closes its
+//! partitions, its volumes and its registry at a fresh stamp, so that the result covers everything that it had
+//! acknowledged before. A session's token contains the timestamps itself, and needs no request. An origin always has
+//! its own writes. A member that does not respond for `SILENCE_MAX` fails the call, unless `from` leaves it out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,8 +28,8 @@ const AWAIT_CALL_MAX: Duration = Duration::from_secs(20);
 /// How long after its timeout a datacenter may take to report what delays it; after that it is reported as silent.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
-/// How long requests to a datacenter may fail before a wait is abandoned. An election, and the detection of a
-/// connection that died in a partition, take less, also on busy machines.
+/// How long requests to a datacenter may fail before a wait is abandoned. This is longer than an election or the
+/// detection of a dead connection takes, even on a busy machine.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The pause before the next request to a datacenter that did not respond to the last one.
@@ -112,7 +112,8 @@ impl Replication {
         let bad = |reason| ReplicationError::BadUntil { text: text.to_owned(), reason };
         let seen = CausalToken::from_text(text).map_err(|error| bad(error.to_string()))?;
         let members = self.members();
-        // Everything that any survivor had from a departed datacenter is everywhere, and the rest will never arrive.
+        // Do not wait for a departed datacenter. All of its surviving writes are already replicated, and the rest will
+        // never arrive.
         let is_gone = |origin: DatacenterId| {
             origin.get() == FALL_BACK_DATACENTER || self.inner.departures.adopted.contains(origin)
         };
@@ -144,7 +145,8 @@ impl Replication {
             .collect()
     }
 
-    /// Retries while there is time: a request may have been sent over a dead connection.
+    /// Asks `origin` for its "now". Retries until the deadline, because a request may have been sent over a dead
+    /// connection.
     pub(crate) async fn now_at(
         &self,
         origin: DatacenterId,

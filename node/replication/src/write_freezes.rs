@@ -1,5 +1,5 @@
-//! Converts write freezes of buckets between their Rust types and their wire messages (freeze-bucket-everywhere,
-//! home-takes-all-writes).
+//! A write freeze blocks writes to a bucket while the bucket is deleted or its home moves. This module converts write
+//! freezes to and from their wire messages (freeze-bucket-everywhere, home-takes-all-writes).
 //!
 //! Invariant: a missing field counts as undecided, so that no write freeze is lifted because of an unreadable response.
 

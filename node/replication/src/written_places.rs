@@ -1,9 +1,10 @@
 //! Delays the response to a write that another datacenter has handled, until this datacenter has applied the write, so
 //! that the client reads its own writes here (read-your-write-anywhere).
 //!
-//! Invariants: an entry counts once this node's replica of its partition has applied it, or the leader's if there is
-//! none here: later reads in this datacenter see it (promise 2). No response waits longer than `session_wait`, nor for
-//! a stream that is stopped. The write still succeeds, and its causal token lets later requests wait for it.
+//! Invariants: A write counts as applied once this node's replica of its partition has applied it. Without a local
+//! replica, the leader's replica decides. Later reads in this datacenter then see the write (promise 2). No response
+//! waits longer than `session_wait`, or for a stream that is stopped. In both cases the write still succeeds, and its
+//! causal token lets later requests wait for it.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ use crate::sources::Source;
 /// The pauses between two reads of a partition without a replica on this node.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A stopped stream is noticed within this time, although nothing is applied.
+/// How often a wait checks whether the stream has stopped. A stopped stream applies nothing, so it never wakes the
+/// wait.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Replication {

@@ -20,7 +20,7 @@ const READ_ONLY = {
 const path = (...parts) => parts.map(encodeURIComponent).join("/");
 
 /**
- * Shows a new key. Its secret is in no other response.
+ * Shows a new access key. The server returns its secret only once.
  * @param {any} created
  */
 function showKey(created) {
@@ -88,7 +88,7 @@ function editPolicy(context, owner, name, document) {
   try {
     text = JSON.stringify(JSON.parse(document), null, 2);
   } catch {
-    // It is shown as it is.
+    // A document that is not valid JSON is shown unchanged.
   }
   const area = h(
     "label",
@@ -278,7 +278,7 @@ async function group(context, name) {
 }
 
 /**
- * Says whether somebody may do something, and by which statement.
+ * Shows whether a user may perform an action, and which policy statement decides that.
  * @param {import("./app.js").Context} context @param {string[]} names Of the users.
  */
 function checkAccess(context, names) {

@@ -2,12 +2,12 @@
 
 import { Signer, encode, encodePath, queryText } from "./sign.js";
 
-/** Where the S3 gateway responds. Signatures do not cover it. */
+/** The path prefix of the S3 gateway. Signatures do not include this prefix. */
 const S3 = "/ui/s3";
 /** How long a request may take before it is given up, in milliseconds. */
 const DEADLINE = 30_000;
 
-/** A request that failed, with what to do next. */
+/** A failed request, with advice for the user. */
 export class RequestError extends Error {
   /** @param {number} status 0: no response. @param {string} message @param {string} [advice] @param {string} [code] */
   constructor(status, message, advice = "", code = "") {
@@ -31,7 +31,7 @@ const unescaped = (text) =>
   });
 
 /**
- * Parses a response of S3. The browser's own parser is closed to this page by its policy.
+ * Parses an S3 response. The page's Content Security Policy does not allow the browser's XML parser.
  * @param {string} text
  */
 export function parseXml(text) {
@@ -105,7 +105,7 @@ export class Api {
       }
       const there = Date.parse(response.headers.get("date") ?? "");
       const offset = there - Date.now();
-      // The clock of this computer is wrong: sign with the server's.
+      // The browser's clock differs from the server's, so the request is signed again with the server's time.
       if (response.status === 403 && attempt === 0 && Math.abs(offset - this.signer.clockOffset) > 60_000) {
         this.signer.clockOffset = offset;
         continue;
@@ -144,7 +144,7 @@ export class Api {
   }
 
   /**
-   * The same, but null where the node is older than this page or the figure can't be read.
+   * Like `get`, but returns null if the node responds with 404 or 405, for example because it is an older release.
    * @param {string} path
    */
   async getIfThere(path) {
@@ -169,7 +169,7 @@ export class Api {
   }
 
   /**
-   * A link that opens an object without a key.
+   * Returns a presigned link, which opens an object without an access key.
    * @param {string} bucket @param {string} key
    * @param {number} seconds @param {Record<string, string>} [query] */
   async link(bucket, key, seconds, query = {}) {

@@ -12,7 +12,7 @@ import { objects } from "./objects.js";
 import { replication } from "./replication.js";
 
 /**
- * What a page gets.
+ * The context that is passed to every page.
  * @typedef {object} Context
  * @property {Api} api
  * @property {string[]} path The parts of the address behind the page's name.
@@ -39,7 +39,7 @@ const main = /** @type {HTMLElement} */ (document.getElementById("main"));
 /** @type {Api | null} */
 let api = null;
 let where = "";
-/** Counts the visits of pages: what an earlier one still loads is dropped. */
+/** Counts page visits, so that late responses for an earlier page can be dropped. */
 let visit = 0;
 /** @type {number | undefined} */
 let timer;
@@ -52,7 +52,7 @@ let lastSuccess = 0;
 export const address = (...path) => "#/" + path.map(encodeURIComponent).join("/");
 
 /**
- * A part of an address. Somebody may have typed it.
+ * Decodes a part of an address. A user may have typed it, so text with an invalid encoding is returned unchanged.
  * @param {string} text
  */
 function decoded(text) {
@@ -125,7 +125,7 @@ async function refresh() {
   }
 }
 
-/** Refreshes when somebody looks at the page again. */
+/** Refreshes the page when its tab becomes visible again. */
 function wait() {
   document.addEventListener("visibilitychange", () => refresh(), { once: true });
 }
@@ -160,7 +160,7 @@ async function signIn(accessKey, secretKey) {
     where = `${status.cluster} · ${status.asked}`;
   } catch (error) {
     if (!(error instanceof RequestError) || error.status !== 403) throw error;
-    // Keys without the admin policy can use their objects.
+    // A key without the admin policy can still use S3, so the key is checked with an S3 request.
     await candidate.s3("GET", "").catch((refusal) => {
       const isUnknown = ["InvalidAccessKeyId", "SignatureDoesNotMatch"].includes(refusal.code);
       if (!isUnknown) return;

@@ -1,17 +1,17 @@
-// A plot of how far links were behind.
+// A plot of the replication lag of the links between datacenters.
 
 import { h } from "./dom.js";
 import { clock, date, span } from "./format.js";
 
 /**
- * A point: Unix time in milliseconds, and how far it was behind in milliseconds.
+ * A point of the plot: the Unix time and the lag, both in milliseconds.
  * @typedef {[number, number | null]} Point
  */
 /** @typedef {{name: string, points: Point[]}} Line */
 
 const HEIGHT = 200;
 const [LEFT, RIGHT, TOP, BOTTOM] = [52, 8, 8, 22];
-/** The marks of the vertical axis, which is logarithmic: seconds and hours matter both. */
+/** The marks of the vertical axis. It is logarithmic, because lags range from seconds to hours. */
 /** @type {[number, string][]} */
 const MARKS = [
   [1e3, "1 s"],

@@ -6,7 +6,7 @@ import { count, counted, date, size, span } from "./format.js";
 const DAY = 864e5;
 
 /**
- * The lowest free number for a new node, such as dc-a-4.
+ * Returns the name for a new node, such as dc-a-4. Its number follows the highest number in use.
  * @param {any[]} nodes @param {string} datacenter
  */
 function freeName(nodes, datacenter) {
@@ -132,7 +132,8 @@ function datacenterTable(datacenters) {
       h(
         "p.note",
         {},
-        "It takes no more writes, and the others fetch what only it has. Point its clients at another datacenter first. The second command does it.",
+        "It takes no more writes, and the others fetch what only it has. " +
+          "Point its clients at another datacenter first. The second command does it.",
       ),
       command(`meridian dc remove ${row.name} --dry-run`),
       command(`meridian dc remove ${row.name}`),
@@ -173,7 +174,8 @@ function datacenterTable(datacenters) {
       h(
         "p",
         {},
-        "The command prints how to start them. The datacenter copies the metadata of all objects, and then takes writes.",
+        "The command prints how to start them. " +
+          "The datacenter copies the metadata of all objects, and then takes writes.",
       ),
     ]);
   return [
@@ -189,7 +191,8 @@ function repairs(repair) {
   const summary = repair.short_volumes
     ? badge(
         "warn",
-        `${counted(repair.short_volumes, "volume")} have too few copies: ${size(repair.missing_bytes)} are copied at ${size(repair.bytes_per_second)}/s${left}`,
+        `${counted(repair.short_volumes, "volume")} have too few copies: ` +
+          `${size(repair.missing_bytes)} are copied at ${size(repair.bytes_per_second)}/s${left}`,
       )
     : badge("ok", "Every volume has all of its copies");
   const rows = copies.map((/** @type {any} */ copy) => [
@@ -205,7 +208,8 @@ function repairs(repair) {
     ? h(
         "p.note",
         {},
-        `${size(repair.reclaim.bytes)} of deleted data are returned later${repair.reclaim.reason ? `: ${repair.reclaim.reason}` : ""}.`,
+        `${size(repair.reclaim.bytes)} of deleted data are returned later` +
+          `${repair.reclaim.reason ? `: ${repair.reclaim.reason}` : ""}.`,
       )
     : null;
   return [
@@ -233,7 +237,8 @@ function verified(verification) {
       h(
         "p.help",
         {},
-        "No copy that can be reached is intact. Start the nodes that are down: the repair is tried again each minute. These objects are lost otherwise:",
+        "No copy that can be reached is intact. Start the nodes that are down: " +
+          "the repair is tried again each minute. These objects are lost otherwise:",
       ),
       command("meridian repair status"),
     ];
@@ -269,7 +274,8 @@ function volumeTables(volumes) {
         h(
           "div",
           {},
-          `${copy.node ?? "no node"} in ${copy.datacenter}${copy.live === null ? " (can't be reached)" : copy.live ? " (has no file yet)" : " (does not run)"}`,
+          `${copy.node ?? "no node"} in ${copy.datacenter}` +
+            `${copy.live === null ? " (can't be reached)" : copy.live ? " (has no file yet)" : " (does not run)"}`,
         ),
       ),
   ]);
@@ -301,7 +307,7 @@ export const cluster = {
       api.get("nodes"),
       api.getIfThere("volumes/summary"),
       api.get("repair"),
-      api.getIfThere("datacenters").catch(() => null), // the page Replication says which one does not respond
+      api.getIfThere("datacenters").catch(() => null), // The Replication page reports unreachable datacenters.
     ]);
     const silent = (status.partitions ?? []).filter((/** @type {any} */ partition) => !partition.serving);
     const down = nodes.filter((/** @type {any} */ node) => node.gossip !== "live");
@@ -309,7 +315,8 @@ export const cluster = {
       ...(status.missing ?? []),
       ...(down.length
         ? [
-            `${down.map((/** @type {any} */ node) => node.name).join(", ")} ${down.length === 1 ? "does" : "do"} not run`,
+            `${down.map((/** @type {any} */ node) => node.name).join(", ")} ` +
+              `${down.length === 1 ? "does" : "do"} not run`,
           ]
         : []),
       ...(silent.length ? [`${counted(silent.length, "partition")} can't be written now`] : []),

@@ -48,8 +48,8 @@ function append(element, children) {
 }
 
 /**
- * Makes the content of an element equal to new nodes, and keeps what is equal already: the focus, the selection and the
- * scroll position survive a refresh.
+ * Updates the content of an element to match new nodes. Unchanged nodes are kept, so that the focus, the selection and
+ * the scroll position survive a refresh.
  * @param {Element} element @param {...Child} children
  */
 export function update(element, ...children) {
@@ -72,7 +72,7 @@ function patchChildren(old, wanted) {
 }
 
 /**
- * Elements with different keys are not the same one.
+ * Returns the key of a node. `update` does not reuse an element for one with a different key.
  * @param {Node} node
  */
 const keyOf = (node) => (node instanceof Element ? node.getAttribute("data-key") : null);
@@ -80,7 +80,7 @@ const keyOf = (node) => (node instanceof Element ? node.getAttribute("data-key")
 /** @param {Element} old @param {Element} wanted */
 function patch(old, wanted) {
   for (const { name } of [...old.attributes]) {
-    // The user has opened it.
+    // A `details` element that the user has opened stays open.
     if (!wanted.hasAttribute(name) && !(name === "open" && old.tagName === "DETAILS")) old.removeAttribute(name);
   }
   for (const { name, value } of wanted.attributes) {
@@ -96,7 +96,7 @@ function patch(old, wanted) {
   patchChildren(old, wanted);
 }
 
-/** The states by severity, with a shape of their own so that no colour is needed to tell them apart. */
+/** The symbol of each severity. The shapes differ, so that severities can be told apart without colour. */
 const SIGNS = { ok: "✓", warn: "!", bad: "✕", idle: "–", busy: "↻" };
 /** @typedef {keyof typeof SIGNS} Severity */
 
@@ -178,7 +178,7 @@ export function failure(error) {
 }
 
 /**
- * Opens a dialog. The content can close it, and the Escape key too.
+ * Opens a dialog. The Escape key closes it, and so does the function that is passed to `content`.
  * @param {string} title @param {(close: () => void) => Child} content
  */
 export function openDialog(title, content) {

@@ -10,7 +10,7 @@ export function size(bytes) {
 }
 
 /**
- * A size as an operator types it, such as `10 GiB`, in bytes; null if it is none.
+ * Converts a size such as `10 GiB` to bytes. Returns null if the text is not a size.
  * @param {string} text
  */
 export function parseSize(text) {

@@ -1,4 +1,4 @@
-// One object: where it is and why not everywhere, its versions, and what can be done with it.
+// The page of one object: its replication state in each datacenter, its versions, and the actions on it.
 
 import { RequestError, all, textOf } from "./api.js";
 import { encode, encodePath } from "./sign.js";
@@ -7,7 +7,7 @@ import { counted, date, size } from "./format.js";
 import { breadcrumbs } from "./objects.js";
 
 const DAY = 86_400;
-/** The longest time for which S3 accepts a link. */
+/** The longest validity that S3 accepts for a presigned link. */
 const LINK_DAYS_MAX = 7;
 const VERSIONS_MAX = 100;
 
@@ -132,7 +132,7 @@ function places(explanation) {
 }
 
 /**
- * What describes the object.
+ * Shows the metadata of the object from its response headers.
  * @param {Headers} headers
  */
 function facts(headers) {

@@ -9,11 +9,11 @@ import { chooseFiles, dropZone } from "./upload.js";
 const PAGE = 100;
 
 /**
- * The tokens of the pages before this one.
+ * The continuation tokens of the previous pages of the listing.
  * @type {string[]}
  */
 let before = [];
-/** What `before` belongs to. */
+/** Identifies the listing that the tokens in `before` belong to. */
 let listed = "";
 let showsDeleted = false;
 
@@ -132,7 +132,7 @@ async function buckets(context) {
 const link = (bucket) => h("a.strong", { href: address("objects", bucket) }, bucket);
 
 /**
- * The way from the buckets to a folder.
+ * Shows the breadcrumb links from the list of buckets to a folder.
  * @param {string} bucket @param {string} prefix @param {string} [last]
  */
 export function breadcrumbs(bucket, prefix, last) {
@@ -315,7 +315,9 @@ async function conflicts(context, bucket) {
     h(
       "p.note",
       {},
-      "Two datacenters wrote the same object at the same time. All of them show the later write. The other one can be restored for a week, unless the object is deleted. Buckets with versions keep both.",
+      "Two datacenters wrote the same object at the same time. All of them show the later write. " +
+        "The other one can be restored for a week, unless the object is deleted. " +
+        "Buckets with versions keep both.",
     ),
     page.not_asked?.length
       ? h("p", {}, badge("warn", `Those of ${page.not_asked.join(", ")} are missing: it can't be reached.`))

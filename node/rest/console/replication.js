@@ -1,6 +1,7 @@
-// How far each datacenter is behind, why, and what helps.
+// The Replication page: the lag of each datacenter, its cause, and advice for the operator.
 //
-// All figures come from the reports of the datacenters themselves. States that a newer node adds are shown by their name.
+// All figures come from the reports of the datacenters themselves. A state that this page does not know is shown by its
+// name.
 
 import { lagChart } from "./chart.js";
 import { badge, command, h, openDialog, section, table } from "./dom.js";
@@ -24,12 +25,12 @@ const STATES = {
   held: [7, "bad", "held"],
   "full-sync": [8, "bad", "copies everything"],
 };
-/** A link in a state that this page does not know. */
+/** Returns the rank, severity and label of a state. An unknown state is shown as a warning. */
 const stateOf = (/** @type {string} */ state) => STATES[state] ?? [3.5, "warn", String(state).replaceAll("-", " ")];
 
 const LINES_MAX = 6;
 const LINKS_SHOWN = 12;
-/** In milliseconds. */
+/** The shortest time span of the plot, in milliseconds. */
 const SHORTEST_PLOT = 3e5;
 
 let isWeek = false;
@@ -41,7 +42,7 @@ const name = (link) => `${link.from} → ${link.to}`;
 /** @param {Link} a @param {Link} b */
 const worstFirst = (a, b) => {
   const order = stateOf(b.state)[0] - stateOf(a.state)[0];
-  // Links that are up to date keep their places.
+  // Links that are up to date are not sorted by lag, so that their order is stable.
   return order || (a.state === "ok" ? 0 : (b.durable_ms ?? 1e15) - (a.durable_ms ?? 1e15));
 };
 
@@ -49,11 +50,12 @@ const worstFirst = (a, b) => {
 const isCatchingUp = (link) => link.out_per_s >= link.in_per_s && (link.out_per_s > 0 || link.bytes_per_s > 0);
 
 /**
- * What helps against a connection that fails.
+ * Returns the advice for datacenters that can't be reached.
  * @param {string[]} silent
  */
 const reconnect = (silent) =>
-  `Check that the nodes of ${list(silent)} run, and the network in between. Datacenters that run continue to serve their clients, and exchange their changes when the connection is back.`;
+  `Check that the nodes of ${list(silent)} run, and the network in between. ` +
+  "Datacenters that run continue to serve their clients, and exchange their changes when the connection is back.";
 
 /**
  * Why a link is behind, and what helps.
@@ -96,7 +98,9 @@ function explain(link, asked) {
   }
   if (link.backpressure_ms > 0) {
     return {
-      why: `${link.to} takes changes more slowly than clients write them, so each write in ${link.from} waits ${link.backpressure_ms} ms`,
+      why:
+        `${link.to} takes changes more slowly than clients write them, ` +
+        `so each write in ${link.from} waits ${link.backpressure_ms} ms`,
       help: [
         "Give the link more bandwidth, use faster disks, or raise ",
         h("code", {}, "replication.rate_bytes_per_second_max"),
@@ -106,7 +110,9 @@ function explain(link, asked) {
   }
   if (link.state === "relayed") {
     return {
-      why: `${link.to} can't reach ${link.from}, so ${link.through ?? "another datacenter"} relays its changes${server}`,
+      why:
+        `${link.to} can't reach ${link.from}, ` +
+        `so ${link.through ?? "another datacenter"} relays its changes${server}`,
       help: "Nothing is late because of that. Check the network between both.",
     };
   }
@@ -135,7 +141,7 @@ function headline(status) {
   const lag = Math.max(...links.map((link) => link.durable_ms ?? 0));
   if (worst.state === "ok") {
     const rest = String(status.summary ?? "").replace(/^[A-Z ]+: /, "");
-    // Another problem than a link, such as a datacenter that is being rebuilt.
+    // The problem is not in a link. For example, a datacenter is being rebuilt.
     if (severity !== "ok") return { severity, title: rest, why: "", help: null };
     const missing = rest.split("; ").slice(1).join("; ");
     const title = `Every datacenter has everything up to ${clock(status.now_ms - lag)}.`;
@@ -153,7 +159,7 @@ function headline(status) {
     const others = lost.map((link) => link.to).filter((to) => to !== status.asked && !silent.includes(to));
     const since = behind ? ` since ${clock(status.now_ms - behind)}, ${span(behind)} ago` : "";
     const title = `${list([...new Set([status.asked, ...others])].sort())} can't reach ${list(silent)}${since}.`;
-    // The server names the whole chain of causes; the last one says most.
+    // The server reports the whole chain of causes. The last cause is the most specific.
     const reason = lost.map((link) => link.reason?.split(": ").pop()).find(Boolean);
     return { severity, title, why: reason ? `Last error: ${reason}` : "", help: reconnect(silent) };
   }
@@ -278,7 +284,7 @@ function losses(status) {
     (status.exposure ?? []).map((/** @type {any} */ loss) => {
       const writes = (loss.writes_without_copy ?? 0) + (loss.returning_writes ?? 0);
       const missing = (loss.missing ?? []).filter((/** @type {any} */ there) => there.bytes > 0);
-      // What a datacenter has taken since it was cut off is known only there.
+      // Only a disconnected datacenter itself knows which writes it has accepted since the disconnection.
       const arrived = status.links.filter((/** @type {Link} */ link) => link.from === loss.datacenter);
       const lag = Math.min(...arrived.map((/** @type {Link} */ link) => link.durable_ms ?? Infinity));
       const since = Number.isFinite(lag) ? `after ${clock(status.now_ms - lag)}` : "after its last report";
@@ -315,7 +321,7 @@ function linkTable(status) {
   const rows = shown.map((link) => {
     const [, severity, text] = stateOf(link.state);
     const { why, help: all } = explain(link, status.asked);
-    // The same advice once is enough.
+    // Each piece of advice is shown only once.
     const help = helped.has(all) ? null : all;
     helped.add(all);
     const reason = [why ? h("div", {}, why) : null, help ? h("div.help", {}, help) : null];
@@ -374,7 +380,7 @@ function datacenterTable(status) {
 }
 
 /**
- * Buckets that limit what may be lost.
+ * Shows the buckets that have a loss budget, which limits the writes that may be lost with a datacenter.
  * @param {any[]} budgets
  */
 function budgetTable(budgets) {
@@ -409,7 +415,8 @@ function running(status) {
     if (row.rebuild) {
       const { missing_bytes: missing, waits_for: waits } = row.rebuild;
       steps.push(
-        `${row.name} lost its disks and gets its data back: ${size(missing)} missing${waits ? `, waits for ${waits}` : ""}`,
+        `${row.name} lost its disks and gets its data back: ${size(missing)} missing` +
+          `${waits ? `, waits for ${waits}` : ""}`,
       );
     }
     return steps.map((step) => h("p", {}, badge("busy", step)));
@@ -426,7 +433,7 @@ const IMPORT_STATES = {
 };
 
 /**
- * Buckets that come from other stores.
+ * Shows the buckets that are imported from other S3 stores.
  * @param {any[]} imports
  */
 function importTable(imports) {
@@ -446,7 +453,7 @@ function past(status, history, context) {
   if (!history) return null;
   const interval = isWeek ? 1_800_000 : 15_000;
   const recorded = Math.min(...history.map((link) => link[isWeek ? "week" : "hour"][0]?.[0] ?? status.now_ms));
-  // After a restart of the node, the plot begins with it.
+  // The plot begins at the first recorded point, for example after a restart of the node.
   const from = Math.max(status.now_ms - (isWeek ? 7 * 864e5 : 36e5), Math.min(recorded, status.now_ms - SHORTEST_PLOT));
   const lines = history.map((link) => {
     /** @type {import("./chart.js").Point[]} */
@@ -454,7 +461,7 @@ function past(status, history, context) {
     return { name: name(link), points, worst: Math.max(0, ...points.map(([, lag]) => lag ?? 0)) };
   });
   const shown = lines.sort((a, b) => b.worst - a.worst).slice(0, LINES_MAX);
-  shown.sort((a, b) => (a.name < b.name ? -1 : 1)); // each keeps its colour
+  shown.sort((a, b) => (a.name < b.name ? -1 : 1)); // A fixed order keeps the colour of each line stable.
   const pick = (/** @type {boolean} */ week, /** @type {string} */ text) =>
     h(
       "button.small",

@@ -80,7 +80,7 @@ function cancel(upload) {
 }
 
 /**
- * Repeats what fails because of the network or a busy server.
+ * Runs a request, and repeats it if it fails because of the network or a busy server.
  * @template T @param {AbortSignal} signal @param {() => Promise<T>} run
  */
 async function insistently(signal, run) {
@@ -128,7 +128,7 @@ async function send(upload, api) {
   }
 }
 
-/** Starts what may run now. */
+/** Starts waiting uploads, up to the limit of parallel uploads. */
 function next() {
   const running = uploads.filter((upload) => upload.state === "running").length;
   const waiting = uploads.filter((upload) => upload.state === "waiting");
@@ -187,7 +187,7 @@ export function dropZone(context, bucket, folder, ...children) {
   );
 }
 
-// The list of complete uploads disappears with the page that they were begun on.
+// Clears the list of uploads when the user goes to another page and all uploads are complete.
 addEventListener("hashchange", () => {
   if (uploads.length && uploads.every((upload) => upload.state === "done")) {
     uploads = [];

@@ -95,7 +95,7 @@ pub(crate) struct AdminState {
     pub imports: Arc<Imports>,
 }
 
-/// `?volumes=false` omits the list of volumes, which can have megabytes.
+/// `?volumes=false` omits the list of volumes, which can be megabytes long.
 #[derive(Deserialize)]
 pub(crate) struct StatusQuery {
     volumes: Option<bool>,
@@ -375,8 +375,9 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
     }
 }
 
-/// Reads the body of a request whose signature can be verified only when the body is complete. Until then the request
-/// occupies one of a few slots.
+/// Reads the body of a request that is not authenticated yet. Its signature can be verified only when the body is
+/// complete. Until then the request occupies one of a few slots, which limits the memory that anonymous clients can
+/// use.
 async fn unverified(places: &Arc<Places>, body: Body) -> Result<Bytes, Box<Response>> {
     let slow_down = || Box::new(TooMany.response());
     let (place, eviction) = places.enter().ok_or_else(slow_down)?;

@@ -1,4 +1,5 @@
-//! The blob API: clients obtain fids, and write, read and delete blobs by URL.
+//! The blob API: clients obtain fids (file ids: volume, needle key and a random cookie), and write, read and delete
+//! blobs by URL.
 //!
 //! ```text
 //! GET POST              /dir/assign    ?count= &collection= &replication= &ttl= &dataCenter= &rack= &dataNode=

@@ -50,7 +50,7 @@ pub struct BucketInfo {
     pub max_loss: Option<LossBudgetInfo>,
 }
 
-/// How much of a bucket's newest writes may be lost with the datacenter that accepted them.
+/// The loss budget of a bucket: the time span of its newest writes that may be lost if their datacenter is destroyed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LossBudgetInfo {
@@ -227,7 +227,7 @@ fn checked_code(objects: &Objects, text: Option<&str>) -> Result<Option<ReplicaC
     let code: ReplicaCode = text
         .parse()
         .map_err(|error| ObjectError::InvalidArgument { argument: "replication", reason: format!("{error}") })?;
-    objects.check_code(code)?; // (code-fits-machines)
+    objects.check_code(code)?; // the cluster must have enough machines for the code (code-fits-machines)
     Ok(Some(code))
 }
 

@@ -51,15 +51,16 @@ impl Caller {
     /// # Errors
     /// `TooMany`.
     pub fn take_place(parts: &Parts, access_key: &str) -> Result<(), TooMany> {
-        let Some(Self(known)) = parts.extensions.get::<Self>() else { return Ok(()) }; // a test without a listener
+        // Only tests that run without a listener have no `Caller`.
+        let Some(Self(known)) = parts.extensions.get::<Self>() else { return Ok(()) };
         Self::authenticated(parts, true)?;
         let permit = known.limits.acquire(access_key, true).ok_or(TooMany)?;
         let _ = known.place.set(Arc::new(permit));
         Ok(())
     }
 
-    /// Records that the signature or token of a request was verified: its connection is no longer evicted for newer
-    /// ones.
+    /// Records that the signature or token of a request was verified. From then on its connection is not closed to make
+    /// room for new connections.
     ///
     /// # Errors
     /// `TooMany`.

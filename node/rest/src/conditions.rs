@@ -35,7 +35,7 @@ pub(crate) fn range(headers: &HeaderMap) -> Option<RangeSpec> {
 }
 
 pub(crate) fn http_date(unix_ms: u64) -> String {
-    // The format ends with the year 9999.
+    // Clamp the time, because an HTTP date can't represent years after 9999.
     let seconds = (unix_ms / 1000).min(253_402_300_799);
     httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds))
 }

@@ -5,7 +5,7 @@
 //! .../ui/s3/BUCKET/KEY     the S3 gateway, as on the S3 port. The signature covers `/BUCKET/KEY`
 //! ```
 //!
-//! The console signs its requests in the browser, so it has no session here and nothing that a foreign page could use.
+//! The console signs its requests in the browser, so the server keeps no session that a foreign page could abuse.
 //! S3 is served below `/ui/s3`, because a browser lets a page read only responses of its own origin (ADR 0189).
 //!
 //! Invariants: the pages load nothing from elsewhere; a stored document never runs as a page of the console's origin
@@ -98,7 +98,7 @@ impl Asset {
     fn response(&self) -> Response {
         let headers = [
             (header::CONTENT_TYPE, self.media_type),
-            // After an upgrade of the node, the pages must match its interface.
+            // Make browsers revalidate the pages, so that they match the node's API after an upgrade.
             (header::CACHE_CONTROL, "no-cache"),
             (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

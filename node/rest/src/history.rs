@@ -21,7 +21,7 @@ use crate::admin::AdminState;
 
 /// The maximum number of links: enough for 20 datacenters.
 const LINKS_MAX: usize = 380;
-/// The distance between points, in milliseconds, and how many are kept: one hour and one week.
+/// The interval and the number of points of each series. `FINE` covers one hour, and `COARSE` one week.
 const FINE: Series = Series { interval_ms: 15_000, points_max: 240 };
 const COARSE: Series = Series { interval_ms: 1_800_000, points_max: 336 };
 
@@ -145,6 +145,6 @@ mod tests {
         assert_eq!((past.hour.len(), past.week.len()), (FINE.points_max, COARSE.points_max));
         assert_eq!(past.week.last().unwrap().2, 1999);
         history.record(0, &[]);
-        assert!(history.links().is_empty(), "its datacenter has left");
+        assert!(history.links().is_empty(), "the link of a departed datacenter was kept");
     }
 }

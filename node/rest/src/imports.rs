@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! GET  /admin/v1/imports           all imports with their buckets
-//! POST /admin/v1/imports           begins one; its buckets exist here. The body has the secret key of the source
+//! POST /admin/v1/imports           starts an import into existing buckets; the body has the source's secret key
 //! POST /admin/v1/imports/{import}    {"paused": true}, {"cut_over": true}, {"verify": true} …
 //! ```
 //!

@@ -106,10 +106,11 @@ impl RequestKind {
 pub struct NodeMetrics {
     recorder: PrometheusRecorder,
     handle: PrometheusHandle,
-    /// Handles by gateway and status, then by operation (about a hundred). A lookup in the recorder takes as long as
-    /// the rest of a small request.
+    /// A cache of metric handles, by gateway and status, then by operation (about a hundred). It avoids a lookup in the
+    /// recorder, which takes as long as the rest of a small request.
     requests: RwLock<HashMap<(RequestKind, u16), HashMap<String, RequestMetrics>>>,
-    /// The gauges whose series can disappear, as text. The recorder would keep every series forever.
+    /// The rendered text of the gauges whose series can disappear. They bypass the recorder, which would keep every
+    /// series forever.
     replaced: Mutex<BTreeMap<&'static str, String>>,
 }
 

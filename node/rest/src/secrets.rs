@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::{AdminState, refuse};
 
-/// A secret that all nodes share. Nodes store it by the number of the variant: add others at the end.
+/// A secret that all nodes share. Nodes store the index of the variant, so add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretKind {
@@ -91,7 +91,7 @@ pub enum SecretsStep {
     Retire { end_sessions: bool },
 }
 
-/// A certificate for the key that a node made last.
+/// A certificate for the key that a node created in the last `NextKeys` step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewCertificate {

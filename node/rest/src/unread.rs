@@ -15,8 +15,8 @@ use axum::response::Response;
 use http_body::{Frame, SizeHint};
 use meridian_http_listener::Connection;
 
-/// A client that sent `Expect: 100-continue` and receives the final response first may or may not send its body, so the
-/// connection can't be reused.
+/// Runs `respond`, and marks the connection for closing if the request body was not read to its end. A client that sent
+/// `Expect: 100-continue` may or may not send its body after an early response, so the connection can't be reused.
 pub(crate) async fn end_with_unread_body<F>(request: Request, respond: impl FnOnce(Request) -> F) -> Response
 where
     F: Future<Output = Response>,

@@ -16,7 +16,7 @@ pub struct UsageInfo {
     /// Parts of uploads that are not completed, in this datacenter only.
     pub upload_parts: u64,
     pub upload_bytes: u64,
-    /// After an upgrade: not everything is counted yet.
+    /// The figures are incomplete, because objects written before an upgrade are still being counted.
     pub counting: bool,
 }
 
@@ -44,7 +44,7 @@ impl UsageInfo {
 #[serde(deny_unknown_fields, default)]
 pub struct QuotaInfo {
     pub bytes: Option<u64>,
-    /// Old versions count too.
+    /// The maximum number of objects, including noncurrent versions.
     pub objects: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! The volumes of a datacenter in numbers, for the console: a full list of 10,000 volumes has megabytes.
+//! Summarizes the volumes of a datacenter for the console, because a full list of 10,000 volumes is megabytes long.
 //!
 //! `GET /admin/v1/volumes/summary`. Invariant: the response has a bounded length; `incomplete_count` also counts the
 //! volumes that are not listed.
@@ -33,7 +33,7 @@ struct VolumeSummary {
 struct CopiesSummary {
     copies: u64,
     unavailable: u64,
-    /// Live objects, and what the files occupy on the disks.
+    /// The bytes of live objects, and the disk space that the files occupy.
     live_bytes: u64,
     occupied_bytes: u64,
 }

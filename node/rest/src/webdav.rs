@@ -9,7 +9,7 @@
 //! handled by the S3 gateway of this node (`transport`), so that users and policies mean the same as in S3 (ADR 0212).
 //!
 //! Invariants: a secret key is only accepted over a connection that is safe from eavesdropping; a PUT replaces a file
-//! when its whole body has arrived, or not at all; locks are those of this node.
+//! when its whole body has arrived, or not at all; a lock is valid only on the node that granted it.
 
 mod file_system;
 mod locks;
@@ -52,7 +52,7 @@ const WRITE_BUFFER_BYTES: u64 = 256 << 20;
 const CACHE_BYTES: u64 = 64 << 20;
 /// Bytes of a response that are read together.
 const READ_SIZE: usize = 256 << 10;
-/// How long a request is repeated inside the node: clients have short deadlines.
+/// How long an internal S3 request is retried. The time is short because WebDAV clients have short deadlines.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 /// How long a successful check of a key pair is cached.
 const KNOWN_FOR: Duration = Duration::from_secs(60);

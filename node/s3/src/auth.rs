@@ -1,4 +1,4 @@
-//! The sender of a request and its permissions.
+//! Identifies the sender of a request and checks its permissions.
 //!
 //! `authentication` verifies signatures, `access` and `guard` evaluate policies and access control lists, and `gateway`
 //! gives an operation the store and the authorised bucket.

@@ -1,6 +1,6 @@
-//! The query API of IAM and STS at the S3 endpoint: a form posted to `/` with a signature for `iam` or `sts`; the
-//! response is in the XML of those services. Accounts manage their own users, groups, roles and policies with it;
-//! administrators manage all.
+//! Serves the query API of IAM and STS at the S3 endpoint. A request is a form that is posted to `/` and signed for
+//! `iam` or `sts`. The response uses the XML format of those services. Accounts manage their own users, groups, roles
+//! and policies with it; administrators manage those of all accounts.
 //!
 //! Permissions come from the same policies as for S3, with actions named `iam:…` and `sts:…`. Invariants: no action
 //! runs before its signature is verified; a secret key is only in the response to the request that creates it; a caller
@@ -144,7 +144,7 @@ impl Iam {
     async fn authenticate(&self, parts: &Parts, body: &Bytes, claim: &Claim<'_>) -> Result<Principal, IamError> {
         let verifier = match claim.scope().service.as_str() {
             "sts" => &self.sts,
-            _ => &self.iam, // its error names the expected service
+            _ => &self.iam, // for an unknown service, this verifier's error names the expected one
         };
         let principal = self.claimed(claim.access_key(), session_token(&parts.headers, &parts.uri)).await?;
         let (hash, now_unix_ms) = (PayloadHash::of(body), self.guard.now_unix_ms());

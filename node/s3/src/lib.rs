@@ -1,6 +1,6 @@
 //! The S3 gateway: parses, authenticates and authorises S3 requests and turns them into operations of
-//! `meridian-object`. s3s reads and writes the protocol of S3 (parameters, XML); this crate adds limits, time-outs,
-//! validation of the request before any of it is used, memory limits for bodies, and S3's error messages.
+//! `meridian-object`. The library s3s reads and writes the protocol of S3 (parameters, XML). This crate adds limits,
+//! time-outs, validation of the request before any of it is used, memory limits for bodies, and S3's error messages.
 //!
 //! It does not use volumes, partitions or raft directly.
 //!
@@ -33,5 +33,6 @@ pub use server::forward::{Forward, ForwardBody, ForwardedRequests};
 pub use server::observe::{RequestObserver, RequestReport};
 pub use server::{ServeError, serve};
 
-/// The tracing target whose events hold whole requests with their signatures: never let it through a filter.
+/// The tracing target of s3s. Its events contain whole requests with their signatures, so every log filter must drop
+/// it.
 pub const LOG_TARGET_SILENCED: &str = "s3s";

@@ -57,7 +57,7 @@ pub enum ServeError {
 /// Serves S3 on `listener` until `shutdown` resolves, then lets running requests end within the limit.
 ///
 /// # Errors
-/// If the listener is unusable; failures of connections affect only them.
+/// If the listener is unusable. The failure of a single connection is not an error.
 pub async fn serve(
     config: S3Config,
     objects: Objects,
@@ -118,7 +118,8 @@ fn listener_limits(config: &S3Config) -> ListenerLimits {
         handshake_timeout: limits.handshake_timeout,
         header_timeout: limits.header_timeout,
         write_stall_timeout: limits.write_stall_timeout,
-        body_idle_timeout: None, // `admission` has this limit, because it can send the client an error
+        // `admission` enforces this timeout instead of the listener, because it can send the client an S3 error.
+        body_idle_timeout: None,
         streams_per_connection_max: limits.streams_per_connection_max,
         headers_size_max: limits.headers_size_max,
         shutdown_timeout: limits.shutdown_timeout,
@@ -169,7 +170,7 @@ fn store(config: &S3Config, objects: Objects, guard: Guard) -> Store {
     }
 }
 
-/// The cluster's clock; the machine's for operations without a store.
+/// The cluster's clock, or the machine's clock in tests that have no store.
 fn clock(objects: Option<Objects>) -> Clock {
     let of_machine = || UNIX_EPOCH.elapsed().map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
     match objects {

@@ -1,7 +1,7 @@
 //! The canonical request and the string to sign.
 //!
-//! Services differ as documented by AWS: S3 encodes the decoded path once and keeps `//` and `..`; every other service
-//! normalises the path and encodes the transmitted form a second time.
+//! The path is canonicalised by service, as documented by AWS. S3 encodes the decoded path once, and keeps `//` and
+//! `..`. Every other service normalises the path and encodes the transmitted form a second time.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -83,7 +83,8 @@ fn header_value<'a>(name: &str, uri: &'a Uri, headers: &'a HeaderMap) -> Option<
     if let (Some(value), None) = (all.next(), all.next()) {
         let text = text_of(value);
         if trimmed(&text) == text && !text.contains("  ") {
-            return Some(text); // the usual case
+            // In the usual case, a single value is already canonical and needs no copy.
+            return Some(text);
         }
     }
     let mut values = Vec::new();
@@ -136,7 +137,7 @@ fn normalise(path: &str) -> String {
     normal
 }
 
-/// The query without the signature of a presigned URL, which the signature cannot cover.
+/// The canonical query. It omits the signature parameter of a presigned URL, because a signature can't cover itself.
 fn canonical_query(query: &str) -> Option<String> {
     let mut pairs = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -163,7 +164,8 @@ pub(crate) fn decode_parameter(text: &str) -> Option<String> {
     String::from_utf8(decode_query(text)?).ok()
 }
 
-/// A plus is a space, as in every parsed query. If it were signed as a plus, `%2B` and `+` could be exchanged.
+/// Decodes `+` as a space, like every query parser. If `+` were signed as a plus, an attacker could swap `+` and `%2B`
+/// and change the value without breaking the signature.
 fn decode_query(text: &str) -> Option<Vec<u8>> {
     if text.contains('+') { decode(&text.replace('+', " ")) } else { decode(text) }
 }

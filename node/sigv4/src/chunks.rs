@@ -79,7 +79,7 @@ mod tests {
         let mut whole = verifier();
         assert!(chunks.iter().all(|(length, signature)| whole.accepts_chunk(&hash(*length), signature)));
         assert!(!whole.accepts_trailers("x-amz-checksum-crc32:AAAAAA==\n", chunks[2].1));
-        assert!(!verifier().accepts_chunk(&hash(1), chunks[0].1), "other data");
-        assert!(!verifier().accepts_chunk(&hash(1024), chunks[1].1), "out of order");
+        assert!(!verifier().accepts_chunk(&hash(1), chunks[0].1), "a chunk with other data was accepted");
+        assert!(!verifier().accepts_chunk(&hash(1024), chunks[1].1), "a chunk out of order was accepted");
     }
 }

@@ -4,7 +4,7 @@
 //! Version 0 is the key that the cluster was created with. Others have random numbers, so that two datacenters never
 //! give one number to two keys.
 //!
-//! A version that was retired only verifies the cookies of fids.
+//! Nothing is sealed under a retired version. Only the part of it that verifies the cookies of fids (blob ids) is kept.
 //!
 //! Invariants: a version never gets another key; a version is in use only after every node has it.
 
@@ -111,7 +111,8 @@ impl ClusterKeys {
     }
 
     /// # Errors
-    /// `UnknownKey`: this node gets the version within seconds. `RetiredKey`.
+    /// `UnknownKey` if this node does not have the version yet; it gets it within seconds. `RetiredKey` if the version
+    /// was retired.
     pub fn get(&self, version: u32) -> Result<KeyVersion, SealError> {
         let versions = self.versions();
         let is_retired = versions.retired.iter().any(|retired| retired.version == version);

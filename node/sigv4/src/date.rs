@@ -42,7 +42,8 @@ impl AmzDate {
         // Parsed by hand, because each request has one or two of them and the general parser costs a microsecond.
         let two = |at: usize| ((bytes[at] - b'0') * 10 + (bytes[at + 1] - b'0')) as i8;
         let year = i16::from(two(0)) * 100 + i16::from(two(2));
-        let second = if two(13) == 60 { 59 } else { two(13) }; // a leap second
+        // A leap second is mapped to second 59, because `DateTime` does not accept 60.
+        let second = if two(13) == 60 { 59 } else { two(13) };
         let civil = DateTime::new(year, two(4), two(6), two(9), two(11), second, 0).map_err(|_| DateError)?;
         let timestamp = TimeZone::UTC.to_timestamp(civil).map_err(|_| DateError)?;
         Ok(Self { text: text.to_owned(), unix_ms: timestamp.as_millisecond() })

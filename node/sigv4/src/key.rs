@@ -41,7 +41,8 @@ impl SecretKey {
         ClusterKey::new(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    /// Identifies a secret. Only for use in sealed texts: a short secret could be found from its digest.
+    /// A short hash that identifies the secret. Store it only inside sealed texts, because a short secret could be
+    /// guessed from its hash.
     pub fn digest(&self) -> String {
         hex::encode(&digest::digest(&digest::SHA256, self.0.as_bytes()).as_ref()[..DIGEST_LENGTH])
     }
@@ -132,7 +133,9 @@ impl KeyCache {
     pub fn insert(&self, access_key: &str, secret: &SecretKey, day: &str, scope: &Scope, key: Arc<SigningKey>) {
         let mut keys = self.lock();
         if keys.len() >= KEYS_CACHED_MAX {
-            keys.clear(); // after a change of day all others are stale, so clearing is simpler than ageing
+            // Clear the whole cache instead of evicting by age. That is simpler, and all keys become stale after a day
+            // anyway.
+            keys.clear();
         }
         let derived = Derived { secret: secret.clone(), day: day.to_owned(), scope: scope.clone(), key };
         keys.insert(access_key.to_owned(), derived);
@@ -144,7 +147,8 @@ impl KeyCache {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<String, Derived>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner) // a map of plain values cannot be half changed
+        // Poisoning can be ignored, because a panic can't leave this map of plain values half changed.
+        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }
 
@@ -171,7 +175,7 @@ mod tests {
         assert!(cache.len() <= KEYS_CACHED_MAX);
         let last = format!("AK{}", KEYS_CACHED_MAX * 2 - 1);
         assert!(cache.get(&last, &secret, day, &scope).is_some());
-        assert!(cache.get(&last, &SecretKey::new("secreT"), day, &scope).is_none(), "the secret was rotated");
+        assert!(cache.get(&last, &SecretKey::new("secreT"), day, &scope).is_none(), "found with another secret");
         assert!(cache.get(&last, &secret, "20150831", &scope).is_none());
         assert!(cache.get(&last, &secret, day, &Scope::new("dc-b", "meridian")).is_none());
     }

@@ -21,7 +21,7 @@ impl PayloadHash {
 
     /// Parses 64 lower-case hex digits.
     pub fn from_hex(text: &str) -> Option<Self> {
-        // Scans the whole text for capitals, because that is faster than stopping at the first one.
+        // The fold scans the whole text for capitals. That is faster than `any`, which stops at the first one.
         if text.bytes().fold(false, |found, byte| found | byte.is_ascii_uppercase()) {
             return None;
         }

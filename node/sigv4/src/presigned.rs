@@ -35,7 +35,8 @@ impl PresignedUrl {
         let Some(signature_hex) = value(crate::SIGNATURE_PARAMETER) else { return Ok(None) };
         let names = parts.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
         if names.filter(|name| *name == crate::SIGNATURE_PARAMETER).count() > 1 {
-            return Err(VerifyError::Malformed); // no signature covers this parameter
+            // Refuse a repeated signature parameter. It is excluded from the signed query, so anyone could add one.
+            return Err(VerifyError::Malformed);
         }
         let required = |name: &str| value(name).ok_or(VerifyError::Malformed);
         if required("X-Amz-Algorithm")? != crate::ALGORITHM {

@@ -1,5 +1,5 @@
-//! The cluster's key: bytes sealed with it can be opened in every datacenter of the cluster and nowhere else. It seals
-//! stored secret keys and session tokens.
+//! The cluster's key. Bytes that are sealed (encrypted and authenticated) with it can be opened in every datacenter of
+//! the cluster and nowhere else. It seals stored secret keys and session tokens.
 //!
 //! ```text
 //! version u8 = 1 |                     nonce 12 | ciphertext | tag 16         AES-256-GCM
@@ -176,7 +176,8 @@ impl ClusterKey {
     }
 }
 
-/// The part of a retired cluster key that is kept, because clients store fids forever.
+/// The part of a retired cluster key that verifies the cookies of fids (blob ids). It is kept, because clients store
+/// fids forever.
 #[derive(Clone)]
 pub struct BlobIdKey(Zeroizing<[u8; KEY_LENGTH]>);
 
@@ -193,7 +194,7 @@ impl BlobIdKey {
         ClusterKey::from_hex(text).map(|key| Self(key.0))
     }
 
-    /// Secret: never log it.
+    /// The key in hex. The result is secret and must never be logged.
     pub fn to_hex(&self) -> String {
         hex::encode(*self.0)
     }
@@ -260,7 +261,7 @@ mod tests {
     #[test]
     fn texts_under_later_keys_begin_with_the_version_of_the_key() {
         let sealed = key(7).seal_as(0x0102_0304, Purpose::SecretKey, "AK", b"hush", [9; NONCE_LENGTH]);
-        // The ciphertext is that of the other form; the tag also covers the key's version.
+        // The ciphertext is the same as in `GOLDEN`. The tag differs, because it also covers the key's version.
         assert_eq!(hex::encode(&sealed[..21]), "02040302010909090909090909090909093826ffb4");
         assert_eq!((key_version(&sealed), sealed.len()), (Ok(0x0102_0304), 37));
         assert_eq!(&**key(7).open(Purpose::SecretKey, "AK", &sealed).unwrap(), b"hush");

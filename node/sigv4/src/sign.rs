@@ -33,7 +33,8 @@ pub enum SignError {
 /// signing.
 ///
 /// # Errors
-/// `NoHost` and `NotText` say what cannot be signed, `Date` that the time is invalid. `parts` is then not signed.
+/// `NoHost` or `NotText` for a request that can't be signed, and `Date` for an invalid time. `parts` is then not
+/// signed.
 pub fn sign(
     parts: &mut Parts,
     payload: &PayloadHash,
@@ -83,7 +84,8 @@ pub fn sign_claim(
         hex::encode(signature),
     );
     let mut authorization = text(&authorization)?;
-    authorization.set_sensitive(true); // keeps it out of HPACK tables and `Debug`
+    // Marking the header as sensitive keeps it out of HPACK tables and `Debug` output.
+    authorization.set_sensitive(true);
     parts.headers.insert(AUTHORIZATION, authorization);
     Ok(())
 }

@@ -136,7 +136,7 @@ pub(crate) fn single(headers: &HeaderMap, name: HeaderName, error: VerifyError) 
     value.to_str().map(Some).map_err(|_| error)
 }
 
-/// Splits a text like `str::split`, which is slower for texts this short.
+/// Splits a text like `str::split`, but faster for such short texts.
 fn pieces(text: &str, separator: u8) -> impl Iterator<Item = &str> {
     let ends = memchr::memchr_iter(separator, text.as_bytes()).chain(std::iter::once(text.len()));
     ends.scan(0, |start, end| Some(&text[std::mem::replace(start, end + 1)..end]))
@@ -245,7 +245,8 @@ impl Verifier {
         self.check_service(&url.scope)?;
         url.check_time(now_unix_ms)?;
         let signed = parse_signed(&url.signed).ok_or(VerifyError::Malformed)?;
-        // The URL was signed without its body, so the request may add a claim about it.
+        // A URL is presigned before its body is known, so the request may add `x-amz-content-sha256` without signing
+        // it.
         let is_covered = |name: &str| signed.contains(&name) || name == crate::PAYLOAD_HEADER;
         if let Some(name) = must_be_signed(parts).find(|name| !is_covered(name)) {
             return Err(VerifyError::Unsigned(name.to_owned()));

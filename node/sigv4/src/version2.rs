@@ -1,5 +1,5 @@
-//! Signature Version 2, which boto3 still creates for presigned URLs and browser forms when its client has no region:
-//! HMAC-SHA1 over the method, three headers, every `x-amz-*` header and the resource.
+//! Signature Version 2: an HMAC-SHA1 over the method, three standard headers, every `x-amz-*` header and the resource.
+//! boto3 still uses it for presigned URLs and browser forms when its client has no region.
 //!
 //! As defined by S3, it covers neither the host nor the body, nor a parameter that is not a sub-resource, such as
 //! `prefix`.
@@ -140,7 +140,9 @@ impl ClaimV2 {
         let date = match &self.time {
             Time::Signed(date) => {
                 check_skew(date, now_unix_ms)?;
-                let is_amz = parts.headers.contains_key(DATE); // then it is signed with the other `x-amz-*` headers
+                // `x-amz-date` is signed with the other `x-amz-*` headers. If it is present, the line for `Date` stays
+                // empty.
+                let is_amz = parts.headers.contains_key(DATE);
                 let date = parts.headers.get(http::header::DATE).filter(|_| !is_amz);
                 date.map(|date| text_of(date).into_owned()).unwrap_or_default()
             }
@@ -179,8 +181,8 @@ fn date_of(parts: &Parts) -> Result<AmzDate, VerifyError> {
     }
 }
 
-/// The part of the signed text before the resource. A URL has headers in its query, so that its user does not have to
-/// send them; a header in the request takes precedence.
+/// The part of the signed text before the resource. A presigned URL may carry headers as query parameters, so that its
+/// user does not have to send them. A real header in the request takes precedence.
 fn signed_head(parts: &Parts, date: &str, is_url: bool) -> Option<String> {
     let mut parameters = Vec::new();
     for pair in parts.uri.query().filter(|_| is_url).unwrap_or_default().split('&') {

@@ -69,7 +69,7 @@ fn a_datacenter_that_was_added_is_known_with_its_nodes_and_certificates() {
     let mut map = map();
     assert_eq!((names(&map), map.state_of(dc(2))), (vec!["dc-a".into(), "dc-b".into()], DatacenterState::Member));
     assert!(map.learn_datacenters([row(3, "dc-c", DatacenterState::Joining, 1)]));
-    assert!(!map.learn_datacenters([row(3, "dc-c", DatacenterState::Joining, 1)]), "nothing new");
+    assert!(!map.learn_datacenters([row(3, "dc-c", DatacenterState::Joining, 1)]), "the same row counts as new");
     assert_eq!(
         (names(&map), map.state_of(dc(3))),
         (vec!["dc-a".into(), "dc-b".into(), "dc-c".into()], DatacenterState::Joining)
@@ -79,7 +79,7 @@ fn a_datacenter_that_was_added_is_known_with_its_nodes_and_certificates() {
     assert_eq!(certificates.len(), 3);
     assert!(certificates[2].starts_with("dc-c-1.dc-c."), "{certificates:?}");
     assert!(map.learn_datacenters([row(3, "dc-c", DatacenterState::Member, 2)]));
-    assert!(!map.learn_datacenters([row(3, "dc-c", DatacenterState::Joining, 1)]), "an older row");
+    assert!(!map.learn_datacenters([row(3, "dc-c", DatacenterState::Joining, 1)]), "an older row counts as new");
     assert_eq!(map.state_of(dc(3)), DatacenterState::Member);
 }
 

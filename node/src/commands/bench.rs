@@ -1,8 +1,9 @@
 //! `meridian bench`: workloads over S3 and the blob API by many clients at once, with percentiles, CPU per operation by
 //! process, memory, disk, and verification of every byte that is read.
 //!
-//! Invariants: the server is never the process that generates the load, so that its CPU time can be measured; each
-//! workload runs at every target in direct succession, so that their ratio is meaningful on a machine with other load.
+//! Invariants: the server and the load generator are separate processes, so that the server's CPU time can be measured.
+//! Each workload runs against all targets back to back, so that their ratio is meaningful even on a machine with other
+//! load.
 
 mod connection;
 mod content;

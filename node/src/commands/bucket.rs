@@ -63,7 +63,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
                 let request = LossBudgetInfo { max_loss_ms, when_unreachable };
                 changed = Some(client.send(Method::PUT, &format!("{path}/max-loss"), Some(&request)).await?);
             }
-            changed.expect("the command line requires one of them")
+            changed.expect("the command line requires at least one change")
         }
     };
     let owners = owners(connection, &client, std::slice::from_ref(&one)).await;

@@ -74,8 +74,8 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
     let restart = Restart::new(vec![config.data.clone()]);
     let started = tokio::select! {
         started = RunningNode::start(config, memory) => started,
-        // The start may wait for the other nodes of the datacenter for minutes. Stopping it is safe, like a kill: the
-        // next start continues.
+        // The start may wait for the other nodes of the datacenter for minutes, so a signal interrupts it. That is as
+        // safe as a kill, and the next start continues the work.
         () = stop.received() => return Ok(ExitCode::SUCCESS),
     };
     let node = match started {
@@ -146,7 +146,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     let status: Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
     let ready = status["ready"].as_bool().unwrap_or(false);
     let has_all_copies = status["short_volumes"].as_array().is_none_or(Vec::is_empty);
-    // An older node does not send this field.
+    // An older node does not send this field, so a missing one counts as empty.
     let verification: VerificationListing = serde_json::from_value(status["verification"].clone()).unwrap_or_default();
     let is_intact = !verification.nodes.iter().any(NodeVerification::has_damage);
     let rebuilds: Vec<RebuildListing> = serde_json::from_value(status["rebuilds"].clone()).unwrap_or_default();

@@ -1,9 +1,10 @@
 //! `meridian drill`: cuts a datacenter off for a while, measures what happens, and writes a report.
 //!
-//! The command calls every datacenter at the REST port that the ready file lists. It makes the lost datacenter close
-//! its own links, under a lease that the command renews. If the command dies, the links open again after `LEASE_MS`.
+//! The command calls every datacenter at the REST port that the ready file lists. The datacenter that plays the lost
+//! one closes its own links to the other datacenters (the survivors). They stay closed under a lease that the command
+//! renews. If the command dies, the links open again after `LEASE_MS`.
 //!
-//! Invariants: the links are opened again however the drill ends; the writes that would have been lost are determined
+//! Invariants: the links are opened again however the drill ends. The writes that would have been lost are determined
 //! while the links are closed, from the data that the survivors have at that time.
 
 mod forecast;
@@ -45,7 +46,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of samples in a report. A longer drill takes them further apart.
 const SAMPLES_MAX: u32 = 3_600;
-/// The survivors have applied what they had received once their positions stay the same for `SETTLED_AFTER`.
+/// Once the survivors' log positions have not changed for this long, they are assumed to have applied all that they
+/// received.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -57,7 +59,7 @@ const PLACES_MAX: usize = 1_000;
 const CATCH_UP_MAX: Duration = Duration::from_secs(3600);
 const CATCH_UP_STEP: Duration = Duration::from_secs(10);
 
-/// A datacenter as the command reaches it.
+/// A datacenter, with the client through which the command calls it.
 struct Site {
     name: String,
     client: AdminClient,
@@ -359,7 +361,8 @@ impl Drill {
                     let failure = report.failures.first().map(|failure| failure.reason.clone()).unwrap_or_default();
                     spinner.set_message(format!("catching up: {failure}"));
                 }
-                Err(_) => tokio::time::sleep(SAMPLE_INTERVAL).await, // its links have just opened
+                // The call may fail shortly after the links have opened, so try again.
+                Err(_) => tokio::time::sleep(SAMPLE_INTERVAL).await,
             }
         }
         false

@@ -27,8 +27,8 @@ use crate::output::{Table, remark, say, say_json, table};
 
 const PATH: &str = "/admin/v1/imports";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Deadline of a start. The nodes contact every bucket of the other store, and wait until all gateways know of the
-/// import.
+/// Deadline of the request that starts an import. The nodes contact every bucket of the other store, and wait until all
+/// gateways know of the import.
 const START_DEADLINE: Duration = Duration::from_secs(120);
 
 pub async fn import(connection: &ConnectionArgs, command: ImportCommand) -> Result<ExitCode> {
@@ -87,7 +87,8 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
         write_back: args.write_back,
     };
     let mut left_out = Vec::new();
-    // On a repeated start the buckets already have their settings, and clients may have changed them.
+    // If the import is started again, do not copy the settings of its buckets again, because clients may have changed
+    // them here.
     let reports: Vec<ImportReport> = client.get(PATH).await?;
     let known = reports.iter().filter(|report| report.name == args.name && report.state != ImportState::Finished);
     let known: Vec<&str> = known.flat_map(|report| &report.buckets).map(|bucket| bucket.bucket.as_str()).collect();
@@ -127,7 +128,7 @@ async fn change(connection: &ConnectionArgs, name: &str, request: ChangeRequest)
     show(connection, &report, || screen(std::slice::from_ref(&report)))
 }
 
-/// Waits for a pass that begins now.
+/// Requests a new pass (a scan of all versions in the other store), waits for it, and prints the result.
 async fn verify(connection: &ConnectionArgs, name: &str) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let request = ChangeRequest { verify: true, ..ChangeRequest::default() };

@@ -90,7 +90,7 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
         remark(format!("{datacenter} could not be reached: conflicts that only it recorded are missing here"));
     }
     if let Some(next) = &after {
-        remark(format!("{} are shown; go on with --after {next}", conflicts.len()));
+        remark(format!("{} conflicts are shown; continue with --after {next}", conflicts.len()));
     }
     if connection.json {
         say_json(&conflicts)?;
@@ -123,7 +123,8 @@ pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: 
     show(connection, &restored, || format!("Restored {object}, {size}."))
 }
 
-/// The parked mirrors; exit code 1 if there are any.
+/// Lists the parked mirrors, which are copies of volumes that are stalled because some bytes could not be fetched. Exit
+/// code 1 if there are any.
 pub async fn replication_parked(connection: &ConnectionArgs) -> Result<ExitCode> {
     let parked: Vec<ParkedVolume> = AdminClient::connect(connection)?.get("/admin/v1/replication/parked").await?;
     let code = ExitCode::from(u8::from(!parked.is_empty()));

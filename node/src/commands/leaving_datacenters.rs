@@ -1,10 +1,10 @@
 //! `meridian dc remove` and `dc forget`.
 //!
-//! Both commands end with the same steps. The other datacenters agree on which of the datacenter's data they have, list
-//! the lost writes, revert their keys to older versions, and forget the datacenter. Each step can be repeated, so an
-//! interrupted command can be started again.
+//! Both commands end with the same steps. The remaining datacenters agree on how much of the departing datacenter's
+//! data they have. Then they list the lost writes, revert the affected keys to older versions, and forget the
+//! datacenter. Each step can be repeated, so an interrupted command can be started again.
 //!
-//! Invariant: nothing is replaced before the list of lost writes is on disk.
+//! Invariant: no key is reverted before the list of lost writes is on disk.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -40,7 +40,7 @@ const WAIT_STEP: Duration = Duration::from_secs(10);
 #[derive(Debug, Serialize)]
 struct Departure {
     datacenter: String,
-    /// `lost` for a dry run that found it lost, else `member`, `leaving` or `forgotten`.
+    /// The state of the datacenter: `member`, `leaving`, `lost` (given up, but not forgotten yet) or `forgotten`.
     state: String,
     /// Writes whose bytes no other datacenter has completely; each is a line of the list.
     lost_writes: u64,
@@ -71,7 +71,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
             say(format!("{} stays", first.name))?;
         } else {
             let moved = short_bytes(first.bytes_left + first.mirrored_bytes);
-            say(format!("{} would leave when {moved} more are stored elsewhere", first.name))?;
+            say(format!("{} would leave after {moved} of its data is copied to other datacenters", first.name))?;
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -129,10 +129,11 @@ async fn wait_until_stored_elsewhere(client: &AdminClient, request: &LeaveReques
     }
 }
 
-/// Waits until the others have everything that any datacenter has accepted until now.
+/// Waits until the remaining datacenters have every write that any datacenter has accepted so far.
 async fn wait_until_equal(client: &AdminClient, name: &str, others: &[String]) -> Result<()> {
     if others.len() < 2 {
-        return Ok(()); // the only other one has been waited for
+        // With one remaining datacenter, `wait_until_stored_elsewhere` has already waited for everything.
+        return Ok(());
     }
     let mut progress = Progress::new();
     loop {
@@ -177,7 +178,8 @@ async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()
 pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_beyond(connection, &args.names)?;
     if !args.dry_run {
-        // Give up all of them first, because the others wait for each datacenter that was not given up.
+        // Give up all lost datacenters before forgetting any. The remaining datacenters would otherwise wait for a lost
+        // one that was not given up yet.
         for name in &args.names {
             let request = DepartureRequest { also_lost: args.names.clone(), ..DepartureRequest::of(name) };
             let _: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
@@ -228,7 +230,7 @@ async fn forget_one(client: &AdminClient, name: &str, args: &ForgetDatacenterArg
     Ok((departure, Vec::new()))
 }
 
-/// Declares the datacenter lost, and waits until the others agree on which of its data any of them has.
+/// Declares the datacenter lost, and waits until the remaining datacenters agree on how much of its data survives.
 async fn agree(client: &AdminClient, name: &str, progress: &mut Progress) -> Result<DepartureProgress> {
     let request = DepartureRequest::of(name);
     loop {
@@ -314,7 +316,8 @@ async fn fall_back(client: &AdminClient, name: &str, lost: u64) -> Result<()> {
         }
         replaced += in_pass;
         if in_pass == 0 {
-            return Ok(()); // a whole pass has found nothing
+            // A whole pass has reverted nothing, so no lost write is left.
+            return Ok(());
         }
     }
 }

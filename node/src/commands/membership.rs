@@ -96,13 +96,14 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
         return report(connection, &Addition { name, datacenter, id: None, config: None, bytes, replaces });
     }
     check_free(&directory, &name)?;
-    // While a lost node counts as a member, it blocks every change that all nodes must agree to.
+    // Without a cluster map, remove a lost node first. While it counts as a member, it blocks every change that all
+    // nodes must agree to.
     let status: Value = client.get("/admin/v1/status").await?;
     let has_map = status["feature_level"].as_u64() >= Some(MAP_LEVEL);
     let removed = if is_lost && !has_map { Some(remove(false).await?) } else { None };
     let wait = if removed.is_some() { MAP_WAIT_MAX } else { Duration::ZERO };
-    // Otherwise the new node is added first, so that the old node's data is copied directly to it and not elsewhere
-    // first.
+    // In all other cases, add the new node before removing the old one. The old node's data is then copied directly to
+    // the new node, and not to another node first.
     let added = register(&client, &entry, wait).await?;
     let replaces = match removed {
         Some(removed) => Some(removed),
@@ -194,11 +195,12 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// Periodically prints the remaining amount. The move continues if the command is interrupted.
+/// Waits until the node is removed, and periodically prints how much data is left on it. The move continues if the
+/// command is interrupted.
 async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
     let mut printed = Instant::now();
     loop {
-        // The request to a node that can't be reached for a moment is repeated.
+        // Retry on errors, because the node that is called may be unreachable for a moment.
         let nodes: Vec<NodeListing> = match client.get("/admin/v1/nodes").await {
             Ok(nodes) => nodes,
             Err(error) => {

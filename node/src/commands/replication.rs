@@ -35,7 +35,8 @@ pub async fn replication_status(connection: &ConnectionArgs, watch: Option<Durat
 
 /// Prints the status once or, with `watch`, until standard output is closed. Stores the latest verdict in `last`.
 async fn draw(client: &AdminClient, json: bool, watch: Option<Duration>, last: &Cell<Option<Health>>) -> Result<()> {
-    let clear = if watch.is_some() && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" }; // home, clear
+    // These escape codes move the cursor to the top left and clear the terminal.
+    let clear = if watch.is_some() && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
         let response = client.get::<ReplicationStatus>("/admin/v1/replication/status").await;
         let (text, verdict) = match response {

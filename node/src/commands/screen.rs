@@ -1,7 +1,7 @@
 //! The screen of `meridian replication status`: the response as a sequence of tables.
 //!
-//! It only formats: states, words and figures are those of the response. Invariants: an unknown value is `?`, an absent
-//! one is `-`; a cell from a stale report shows the report's age.
+//! This module only formats the response, and derives no states of its own. Invariants: an unknown value is `?`, an
+//! absent one is `-`; a cell from a stale report shows the report's age.
 
 use meridian_replication::{
     BudgetState, BudgetStatus, DatacenterStatus, Exposure, LagCell, LagState, LinkStatus, ReplicationStatus,
@@ -119,7 +119,7 @@ fn lag_cell(cell: &LagCell) -> String {
     format!("{} {} / {}{age}", mark(cell.state), show(cell.visible_ms), show(cell.durable_ms))
 }
 
-/// Fits into 80 columns unless there are problems.
+/// The table of links between datacenters. It fits into 80 columns unless there are problems.
 fn links(rows: &[LinkStatus]) -> String {
     let mut shown = table(&["LINK", "STATE", "THROUGH", "SLOWEST", "PENDING", "IN", "OUT", "ETA", "PARKED", "RETRIED"]);
     for row in rows {
@@ -224,7 +224,7 @@ fn everywhere(lag: &[LagCell]) -> Option<String> {
     let through = time(Timestamp::from_raw(last.data).unix_ms(), "%H:%M:%S");
     let mut line = format!("Everywhere: all writes up to {through}, {} ago", short_duration(behind));
     if last.state != LagState::Ok {
-        // During a network partition both sides lag equally. The unreachable side is shown.
+        // During a network partition both directions lag equally, so name the datacenter that can't be reached.
         let silent = lag.iter().find(|cell| cell.stale && cell.state == LagState::Down).unwrap_or(last);
         line.push_str(&format!("; what was deleted since is kept for {}", silent.to));
     }
@@ -255,7 +255,7 @@ fn copy(row: &DatacenterStatus) -> Option<String> {
     Some(line)
 }
 
-/// Deleted or overwritten data that is still on disk, and why.
+/// The line about deleted or overwritten data that is still on disk, with the reason why it is kept.
 fn reclaim(rows: &[DatacenterStatus]) -> Option<String> {
     let waiting = rows.iter().filter(|row| row.reclaim.rows > 0).map(|row| {
         let waiting = &row.reclaim;
@@ -282,7 +282,8 @@ fn compared(rows: &[DatacenterStatus], now_ms: u64) -> Option<String> {
     Some(format!("Compared with the others: {}", of_each.collect::<Vec<_>>().join(", ")))
 }
 
-/// How long a datacenter can be unreachable before the log that is kept for it is too large.
+/// The line that says how long a datacenter can be away before the replication log that is kept for it reaches its size
+/// limit.
 fn log_kept(rows: &[DatacenterStatus]) -> Option<String> {
     if rows.len() < 2 {
         return None;

@@ -29,7 +29,7 @@ const PATH: &str = "/admin/v1/secrets";
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Certificates in one request: they must fit into its size limit.
+/// Maximum number of certificates in one request, because the size of a request is limited.
 const CERTIFICATES_IN_STEP: usize = 16;
 /// Maximum number of attempts to install a certificate. An attempt fails if the node restarts, because it loses the
 /// private key that it generated for the certificate.
@@ -387,8 +387,8 @@ impl CaDirectory {
         first_certificate(&self.read("ca.pem")?)
     }
 
-    /// New nodes, and clients of the ready file, trust these CAs from now on. Clients also keep the old CAs, which have
-    /// signed the certificates of the client ports.
+    /// Makes new nodes, and clients that use the ready file, trust these CAs from now on. Clients also keep the old
+    /// CAs, because those have signed the certificates of the client ports.
     fn trust(&self, trusted: &str) -> Result<()> {
         write_atomically(&self.path.join("ca.pem"), trusted.as_bytes())?;
         let ready_file = self.path.with_file_name("ready.json");

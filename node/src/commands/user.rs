@@ -17,7 +17,7 @@ use crate::client::AdminClient;
 use crate::output::{Table, say, say_json, table};
 
 const NO_BODY: Option<&()> = None;
-/// Stands for requests without a signature.
+/// The user name that `meridian user may` accepts for requests without a signature.
 const ANONYMOUS: &str = "anonymous";
 
 pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<ExitCode> {

@@ -25,7 +25,7 @@ pub struct TracesSection {
     /// traced.
     #[serde(default = "sampled_percent")]
     pub sampled_percent: f64,
-    /// CA certificates that verify the receiver, in PEM form; relative to this file.
+    /// CA certificates that verify the receiver, in PEM form. The path is relative to `node.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
 }

@@ -30,7 +30,8 @@ pub struct WebhookSection {
     /// path is relative to `node.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub header: Option<PathBuf>,
-    /// CA certificates that verify the receiver, in PEM form; relative to this file. Default: the system's.
+    /// CA certificates that verify the receiver, in PEM form. The path is relative to `node.toml`. Default: the
+    /// system's CA certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
 }

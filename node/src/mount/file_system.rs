@@ -120,7 +120,8 @@ fn attr_of(node: &Node) -> FileAttr {
         crtime: modified,
         kind: kind_of(attributes.kind),
         perm: attributes.permissions as u16,
-        nlink: u32::from(!node.is_deleted), // a directory does not count its subdirectories
+        // Directories report one link too: their subdirectories are not counted.
+        nlink: u32::from(!node.is_deleted),
         uid: attributes.uid,
         gid: attributes.gid,
         rdev: attributes.device,
@@ -143,7 +144,7 @@ macro_rules! respond {
     }};
 }
 
-/// A name as text; keys are UTF-8.
+/// Converts a file name to text. Responds with `EINVAL` if it is not UTF-8, which object keys must be.
 macro_rules! text {
     ($name:expr, $reply:ident) => {
         match $name.to_str() {
@@ -310,11 +311,13 @@ impl Filesystem for FileSystem {
         _: u32,
         reply: ReplyIoctl,
     ) {
-        reply.error(Errno::ENOTTY); // Python asks each file whether it is a terminal
+        // This call is frequent, because Python checks for each file whether it is a terminal.
+        reply.error(Errno::ENOTTY);
     }
 
     fn fallocate(&self, _: &Request, _: INodeNo, _: FileHandle, _: u64, _: u64, _: i32, reply: ReplyEmpty) {
-        reply.error(Errno::EOPNOTSUPP); // programs then write zeros, or do without
+        // After this error, programs write zeros instead, or skip the preallocation.
+        reply.error(Errno::EOPNOTSUPP);
     }
 
     fn open(&self, _: &Request, number: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -373,7 +376,8 @@ impl Filesystem for FileSystem {
     ) {
         let data = Bytes::copy_from_slice(data);
         let size = data.len() as u32;
-        // The kernel does not know what other mounts have appended. It does know the offset of a mapped page.
+        // With `O_APPEND`, ignore the kernel's offset, because the kernel does not know what other mounts have
+        // appended. Writes of memory-mapped pages (`FUSE_WRITE_CACHE`) are the exception: their offset is exact.
         let is_append = flags.0 & O_APPEND != 0 && !how.contains(WriteFlags::FUSE_WRITE_CACHE);
         respond!(self, reply, |mounted| mounted.write(number.0, offset, &data, is_append), |()| reply.written(size));
     }
@@ -400,7 +404,8 @@ impl Filesystem for FileSystem {
     }
 
     fn fsyncdir(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        reply.ok(); // changes of directories are durable when they return
+        // There is nothing to sync, because a change of a directory is durable when its operation returns.
+        reply.ok();
     }
 
     fn opendir(&self, _: &Request, number: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -433,7 +438,7 @@ impl Filesystem for FileSystem {
     ) {
         let of = Arc::clone(&self.mounted);
         respond!(self, reply, |mounted| mounted.listing(handle.0, offset == 0), |listing| {
-            // The kernel ignores the attributes of these two.
+            // `.` and `..` get dummy attributes, because the kernel ignores them.
             let dot = FileAttributes::of(&[], true, of.tree.owner(), 0);
             let dot = attr_of(&Node { number: number.0, attributes: dot, size: 0, is_deleted: false });
             for (place, name) in [".", ".."].into_iter().enumerate().skip(offset as usize) {
@@ -445,7 +450,8 @@ impl Filesystem for FileSystem {
                 let Some(node) = of.entry(&listing, entry).await else { continue };
                 let attr = attr_of(&node);
                 if reply.add(attr.ino, place as u64 + 3, &entry.name, &CACHED, &attr, FIRST) {
-                    of.forget(node.number, 1); // it did not fit, and was not passed to the kernel
+                    // The entry did not fit into the reply, so undo the lookup that `entry` has counted.
+                    of.forget(node.number, 1);
                     break;
                 }
             }
@@ -585,9 +591,9 @@ impl Filesystem for FileSystem {
     }
 }
 
-/// Whether a process has a pending signal. The signal is not delivered until its system call returns. Without this
-/// check, a process that waits for a lock could not be terminated. The library does not forward the kernel's own
-/// interrupt message.
+/// Whether a process has a pending signal. A signal is not delivered until the system call returns, so without this
+/// check a process that waits for a lock could not be terminated. The check reads `/proc`, because `fuser` does not
+/// forward the kernel's interrupt message.
 fn has_signal(process: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let signals = |name: &str| {

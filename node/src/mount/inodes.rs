@@ -1,4 +1,4 @@
-//! The inode numbers that the kernel knows, and the paths that they stand for. Pure.
+//! The inode numbers that the kernel knows, and the paths that they stand for. This module does no I/O.
 //!
 //! Invariants: a path has one number as long as the kernel knows it; a number is never used for another file.
 
@@ -9,7 +9,7 @@ pub const ROOT: u64 = 1;
 
 #[derive(Debug)]
 struct Node {
-    /// `None`: the file was deleted, and is still open or known.
+    /// `None` if the file was deleted while it is still open or the kernel still refers to it.
     path: Option<String>,
     /// The kernel's reference count: lookups minus forgets.
     lookups: u64,
@@ -215,7 +215,7 @@ mod tests {
         );
         inodes.remove("c/b");
         let new = inodes.look_up("c/b");
-        assert!(new != b && inodes.path(b).is_none(), "a new file has a new number");
+        assert!(new != b && inodes.path(b).is_none(), "a new file reused a deleted file's number");
         inodes.forget(new, 1);
         assert_eq!((inodes.number("c/b"), inodes.path(new)), (None, None));
         inodes.forget(ROOT, 9);

@@ -74,7 +74,7 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
     // A file keeps the read-ahead that applied when it was opened, so raise it before the mount is reported as ready.
     tokio::task::spawn_blocking(move || raise_read_ahead(&directory)).await?;
     say(format!("{READY}: {} at {}", args.source, args.directory.display()))?;
-    // Both tasks run until the process ends, because writers may wait for memory until then.
+    // Both tasks run until the process ends. Even during the unmount, writers may wait for `relieve` to free memory.
     let (relieved, renewed) = (Arc::clone(&mounted), Arc::clone(&mounted));
     tokio::spawn(async move { relieved.relieve(&pressure).await });
     tokio::spawn(async move { renewed.locks.renew().await });
@@ -87,7 +87,8 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
         None => {
             mounted.commit_all().await; // store as much as possible before unmounting
             let directory = args.directory.clone();
-            // The kernel may send requests meanwhile, which this runtime responds to.
+            // Unmount on a blocking thread, because the kernel may still send requests, which this runtime must respond
+            // to.
             tokio::task::spawn_blocking(move || unmount(&mut unmounter, &directory)).await??;
             tokio::time::timeout(USERS_DEADLINE, &mut running).await.ok()
         }

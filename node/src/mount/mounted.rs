@@ -4,8 +4,8 @@
 //! handle is closed, and read again from the store when it is opened. A process that opens a file after another mount
 //! of the datacenter has closed it sees that mount's writes (close-to-open consistency).
 //!
-//! Invariants: a file that is deleted while it is open has a reserved key until its last handle is closed; an operation
-//! that returns `Ok` to `flush` or `fsync` has made all earlier writes durable.
+//! Invariants: a file that is deleted while it is open is moved to a reserved key (below `DELETED_PREFIX`) until its
+//! last handle is closed. If `flush` or `fsync` returns `Ok`, all earlier writes are durable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -143,7 +143,7 @@ impl Mounted {
         self.open.lock().get(&number).map(|file| Arc::clone(&file.content))
     }
 
-    /// The response for a file that the kernel knows by a number.
+    /// Builds the attributes that are reported to the kernel for an inode, including times that only this mount knows.
     fn node(&self, number: u64, mut attributes: FileAttributes, size: u64) -> Node {
         let mut inodes = self.inodes.lock();
         inodes.note_size(number, size);
@@ -226,7 +226,8 @@ impl Mounted {
                 self.tree.set_attributes(&path, &found.attributes).await?;
                 let mut inodes = self.inodes.lock();
                 inodes.note_change(number);
-                inodes.note_entries(number, None); // the new time counts
+                // Drop the directory time that only this mount knows, so that the time just stored applies.
+                inodes.note_entries(number, None);
             }
             return Ok(self.node(number, found.attributes, found.size));
         }
@@ -256,7 +257,8 @@ impl Mounted {
     ) -> Result<(), FileError> {
         let mut attributes = self.attributes(number).await?.attributes;
         change(&mut attributes.extended)?;
-        attributes.metadata()?; // they must fit
+        // Fail now if the attributes do not fit into the object's metadata.
+        attributes.metadata()?;
         match self.opened(number) {
             None => self.tree.set_attributes(&self.path(number)?, &attributes).await,
             Some(content) => {
@@ -283,7 +285,8 @@ impl Mounted {
     pub async fn open(&self, number: u64) -> Result<u64, FileError> {
         let mut shared = self.add_handle(number, None);
         if shared.is_none() {
-            // A file without a path was replaced or deleted meanwhile. The kernel looks its name up again.
+            // A file without a path was replaced or deleted meanwhile. `Changed` makes the kernel look its name up
+            // again.
             let (path, _opening) = self.renames.opening(|| self.path(number).or(Err(FileError::Changed))).await?;
             let content = Arc::new(self.stored_content(&path).await?);
             shared = self.add_handle(number, Some(content));
@@ -304,8 +307,8 @@ impl Mounted {
         Ok(self.next_handle.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Adds a handle to an open file and returns its content, which may be older than what is stored. A file that is
-    /// not open is opened with `new`.
+    /// Adds a handle to a file. If the file was already open, returns its shared content, which may be older than what
+    /// is stored. Otherwise registers `new`, if given, as its content, and returns `None`.
     fn add_handle(&self, number: u64, new: Option<Arc<FileContent>>) -> Option<Arc<FileContent>> {
         let mut open = self.open.lock();
         if let Some(file) = open.get_mut(&number) {
@@ -327,7 +330,8 @@ impl Mounted {
     }
 
     async fn refresh(&self, number: u64, content: &FileContent) -> Result<(), FileError> {
-        let Ok(path) = self.path(number) else { return Ok(()) }; // deleted: only this mount knows it
+        // A deleted file needs no refresh, because no other mount can write it.
+        let Ok(path) = self.path(number) else { return Ok(()) };
         content.refresh(self.tree.find(&path)).await
     }
 
@@ -354,7 +358,8 @@ impl Mounted {
                 self.note_entries(parent);
                 let older = self.add_handle(node.number, Some(Arc::new(content)));
                 drop(opening);
-                // Another mount may have deleted a file with this name that is still open here.
+                // An older file with this name may still be open here, after another mount has deleted it. Refresh its
+                // content, which the new handle shares.
                 if let Some(older) = older
                     && let Err(error) = self.refresh(node.number, &older).await
                 {
@@ -367,7 +372,8 @@ impl Mounted {
                 drop(opening);
                 let number = self.look_up(parent, name).await?.number;
                 let handle = match self.open(number).await {
-                    Err(FileError::Changed) => self.open(number).await?, // the response has the new size
+                    // The cached size is outdated. Retry at once, because the response gives the kernel the new size.
+                    Err(FileError::Changed) => self.open(number).await?,
                     opened => opened?,
                 };
                 if is_cut {
@@ -460,7 +466,8 @@ impl Mounted {
         self.locks.lock(&key, owner, range, kind).await?;
         let Some(content) = self.opened(number) else { return Ok(()) };
         match self.refresh(number, &content).await {
-            Err(FileError::NotFound) => Ok(()), // another mount has deleted it
+            // Another mount has deleted the file. The lock is still granted.
+            Err(FileError::NotFound) => Ok(()),
             refreshed => refreshed,
         }
     }
@@ -508,8 +515,9 @@ impl Mounted {
             self.note_entries(parent);
             return Ok(());
         };
-        // Programs may continue to use a deleted file that is open, so it moves to a reserved key. If its commit fails,
-        // the file must still be deleted: the second `hold` does not commit a failed file.
+        // Programs may continue to use a deleted file that is open, so it moves to a reserved key. `hold` commits the
+        // file first. If that commit fails, the file must still be deleted, so call `hold` again: it does not commit a
+        // file that has failed.
         let mut file = match content.hold().await {
             Ok(file) => file,
             Err(_) => content.hold().await?,
@@ -602,7 +610,8 @@ impl Mounted {
                 Some(key) => client.delete(bucket, &key).await?,
                 None => {}
             }
-            // A part of a directory may have been renamed.
+            // The rename of a directory may have failed halfway. Point the open files that were already moved to their
+            // new keys.
             for (_, path, file) in held.iter_mut().filter(|(_, path, _)| **path != new) {
                 if client.head(bucket, file.key()).await == Err(FileError::NotFound) {
                     self.moved(file, self.tree.key(&format!("{new}{}", &path[old.len()..]))?).await;

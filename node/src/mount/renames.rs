@@ -22,7 +22,7 @@ pub fn is_within(path: &str, directory: &str) -> bool {
 }
 
 impl Renames {
-    /// Waits for the files that are being opened.
+    /// Marks the paths as being renamed, and waits until all running opens have finished.
     pub async fn begin<'r>(&'r self, paths: [&'r str; 2]) -> Renaming<'r> {
         self.paths.send_modify(|known| known.extend(paths.map(str::to_owned)));
         let renaming = Renaming { renames: self, paths };
@@ -47,7 +47,7 @@ impl Renames {
                 return Ok((path, guard));
             }
             drop(guard);
-            paths.changed().await.expect("this has the sender");
+            paths.changed().await.expect("`self` owns the sender, so the channel is open");
         }
     }
 }

@@ -5,9 +5,9 @@
 //! that was in `node.tls` at the time of the renewal. A newer certificate that the operator puts there overrides the
 //! renewed identity in turn.
 //!
-//! Invariants: a certificate is used only if it names this node and is signed by an authority that the node trusted
-//! before and still trusts, so that a wrong certificate can't lock the node out. An authority that has signed a
-//! certificate of this node and was removed is never trusted again, even if an old request is replayed.
+//! Invariants: a certificate is used only if it names this node, and its CA was trusted before the change and still is.
+//! So a wrong certificate can't lock the node out. Once a CA that has signed a certificate of this node is removed, it
+//! is never trusted again, even if an old request is replayed.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -68,7 +68,7 @@ impl Stored {
     }
 }
 
-/// See the module.
+/// This node's TLS identity, and the state of its renewal.
 pub struct NodeCertificate {
     /// The name that the certificate must have.
     server_name: String,
@@ -104,7 +104,7 @@ impl NodeCertificate {
         Ok(Self { server_name, file, configured, identity, signers, next_key })
     }
 
-    /// Clones of the identity see a renewal too.
+    /// The current identity. Its clones are updated by a renewal too.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -217,7 +217,8 @@ fn expires_unix_ms(pem: &str) -> Option<u64> {
     // Certificate, TBSCertificate, then its fields (RFC 5280, section 4.1).
     let mut fields = Der(&certificate).enter()?.enter()?;
     let (tag, _) = fields.next()?;
-    // An explicit version (tag [0]), then the serial number, the algorithm and the issuer.
+    // Skip to the validity field. It follows the optional version (tag [0]), the serial number, the algorithm and the
+    // issuer.
     let before_validity = if tag == 0xa0 { 3 } else { 2 };
     (0..before_validity).try_for_each(|_| fields.next().map(drop))?;
     let mut validity = fields.enter()?;

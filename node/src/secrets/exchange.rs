@@ -2,7 +2,7 @@
 //! other node knows.
 //!
 //! The node that performs a step of a rotation calls all other nodes. In addition, every node calls all others when it
-//! starts, and one of them periodically, so that a node that was down or cut off learns of changes.
+//! starts, and then periodically calls them one at a time. So a node that was down or cut off learns of changes.
 //!
 //! Invariants: a node confirms only what it has stored; a call to one node never delays those to others.
 
@@ -33,14 +33,14 @@ use crate::secrets::keeper::SecretKeeper;
 use crate::secrets::sealed_search::SealedSearch;
 use crate::secrets::versions::Versions;
 
-/// How long a node may take to respond: it writes a small file.
+/// How long a node may take to respond. It only has to write a small file.
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a starting node waits for others that do not respond.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a node calls another node when nothing has changed.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
-/// The shorter interval that applies while the node can't reach any other node. It may then have missed a version that
-/// is in use.
+/// The shorter interval that applies while the node can't reach any other node, because it may then have missed a
+/// version that is already in use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state of a node's secrets.
@@ -53,7 +53,7 @@ pub struct NodeState {
 /// The response of each node, or why it did not respond.
 pub type Responses<T> = BTreeMap<NodePlace, Result<T, String>>;
 
-/// See the module. Clones share everything.
+/// Calls other nodes to exchange secrets, and serves their calls. Clones share their state.
 #[derive(Clone)]
 pub struct SecretExchange(Arc<Inner>);
 
@@ -98,7 +98,7 @@ impl SecretExchange {
         let _ = self.0.search.set(search);
     }
 
-    /// The search of this node.
+    /// This node's search for data that is sealed under an old cluster key.
     ///
     /// # Errors
     /// While the node starts.

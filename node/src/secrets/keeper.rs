@@ -29,7 +29,7 @@ pub struct AdminKey {
     pub ends_unix_ms: Option<u64>,
 }
 
-/// See the module. Clones share everything.
+/// Stores the versions of secrets and passes them to the node's components. Clones share their state.
 #[derive(Clone)]
 pub struct SecretKeeper(Arc<Inner>);
 
@@ -118,7 +118,8 @@ impl SecretKeeper {
         let parts = self.0.parts(&versions)?;
         write_atomically(&self.0.file, &versions.encode()).context("store the cluster's secrets")?;
         known.clone_from(&versions);
-        self.0.give(parts); // under the lock, so that the parts get the versions in their order
+        // Do this under the lock, so that the components receive concurrent changes in order.
+        self.0.give(parts);
         Ok(versions)
     }
 }

@@ -20,7 +20,7 @@ use crate::init::random;
 use crate::secrets::exchange::{NodeState, Responses, SecretExchange};
 use crate::secrets::versions::{RotatedSecret, Versions};
 
-/// The context of a sealed report.
+/// The context with which the report of a step is sealed. The command needs the same one to open it.
 pub const REPORT_CONTEXT: &str = "secrets";
 /// The lowest feature level at which nodes support versions of secrets.
 const LEVEL: FeatureLevel = FeatureLevel(2);
@@ -140,7 +140,8 @@ pub async fn change(
 /// Reuses a pending version, or creates one. Pending keys of the administrator are never reused, because the person who
 /// is being locked out may have created them.
 async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepReport> {
-    exchange.exchange_all().await; // another node may know of one
+    // Ask the other nodes first, because one of them may have a pending version.
+    exchange.exchange_all().await;
     let pending = exchange.keeper().versions().pending(kind).filter(|_| kind != SecretKind::Admin);
     let version = match pending {
         Some(version) => version,
@@ -166,7 +167,7 @@ async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepRepor
 async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool) -> Result<StepReport> {
     let responses = exchange.exchange_all().await;
     let oldest = exchange.keeper().versions().oldest_cluster_key();
-    let (version, replaced_unix_ms) = oldest.context("there is no version of the cluster key but the one in use")?;
+    let (version, replaced_unix_ms) = oldest.context("the cluster key has no older version to retire")?;
     let now_unix_ms = SystemClock::new().wall().unix_ms();
     if let Some(reason) = too_early(replaced_unix_ms, now_unix_ms, write_ms_max, end_sessions) {
         bail!("version {version:08x} of the cluster key {reason}");
@@ -228,7 +229,8 @@ fn new_secret(kind: SecretKind) -> RotatedSecret {
         SecretKind::ClusterKey | SecretKind::Gossip => hex::encode(random::<32>()),
         SecretKind::Admin => format!("MRDN{}:{}", hex::encode_upper(random::<8>()), hex::encode(random::<20>())),
     };
-    let version = u32::from_le_bytes(random()).max(1); // 0 is the first one
+    // Avoid 0, which is the version that `meridian init` created.
+    let version = u32::from_le_bytes(random()).max(1);
     let created_unix_ms = SystemClock::new().wall().unix_ms();
     RotatedSecret { kind, version, value, created_unix_ms, used_since_unix_ms: None, ends_unix_ms: None }
 }

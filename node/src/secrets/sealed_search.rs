@@ -1,8 +1,8 @@
 //! Searches this datacenter for data that is sealed under a version of the cluster key, before that version is retired.
 //!
-//! One node searches all partitions, one after the other, because this reads every row. The caller repeats its request
-//! until the search is complete. Nothing new is sealed under a version that was replaced. So an empty result stays
-//! true; any other result is soon replaced by a new search.
+//! One node searches all partitions, one after the other, because the search reads every row. The caller repeats its
+//! request until the search is complete. Nothing new is sealed under a version that was replaced, so an empty result
+//! stays true and is kept longer. Any other result expires soon, and the next request starts a new search.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,10 +18,10 @@ use tokio::time::Instant;
 const RESULT_AGE_MAX: Duration = Duration::from_secs(5);
 /// An empty result is kept for this long after the last request: the searches of other datacenters may take longer.
 const EMPTY_RESULT_KEPT: Duration = Duration::from_secs(30);
-/// The pause after each partition, as a multiple of the time that it took: clients need the disk too.
+/// The pause after each partition, as a multiple of the time that its search took. It leaves the disk to clients.
 const REST_FACTOR: u32 = 1;
 
-/// See the module. Clones share everything.
+/// Runs at most one search in the background and keeps its result. Clones share their state.
 #[derive(Clone)]
 pub struct SealedSearch {
     objects: Objects,

@@ -7,8 +7,9 @@
 //!
 //! A cluster key ends when it is retired. Only the derived key that verifies blob ids is then kept.
 //!
-//! Pure. Invariants: merging is commutative and idempotent, so that the order of messages does not matter; a version
-//! never gets another value; the one in use never ends, even if two rotations run at the same time.
+//! This module does no I/O. Invariants: merging is commutative and idempotent, so that the order of messages does not
+//! matter. A version never gets another value. The version in use never ends, even if two rotations run at the same
+//! time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -75,7 +76,7 @@ impl FromIterator<RotatedSecret> for Versions {
 }
 
 impl Versions {
-    /// As nodes store them and send them to each other (docs/formats/node-directory.md).
+    /// Encodes the versions as nodes store them and send them to each other (docs/formats/node-directory.md).
     pub fn encode(&self) -> Vec<u8> {
         encode_record(RecordKind::Secrets, FORMAT, &self.0.values().collect::<Vec<_>>())
     }
@@ -169,7 +170,7 @@ impl Versions {
 
     /// Uses a version from now on. With `others_end`, the other versions end at that time.
     pub fn use_version(&mut self, (kind, version): (SecretKind, u32), now_unix_ms: u64, others_end: Option<u64>) {
-        // Later than the previous version, even if this node's clock is behind.
+        // The new version must get a later time than the previous one, even if this node's clock is behind.
         let last = self.later(kind).filter_map(|secret| secret.used_since_unix_ms).max().unwrap_or(0);
         if let Some(secret) = self.0.get_mut(&(kind, version)) {
             secret.used_since_unix_ms.get_or_insert(now_unix_ms.max(last + 1));
@@ -220,7 +221,7 @@ mod tests {
         let key =
             |version: u32| RotatedSecret { kind: KEY, value: hex::encode([version as u8; 32]), ..new(version, 1) };
         let mut versions = Versions::from_iter([key(1), key(2)]);
-        assert_eq!(versions.oldest_cluster_key(), None, "the first one is in use");
+        assert_eq!(versions.oldest_cluster_key(), None, "the key in use was offered for retirement");
         versions.use_version((KEY, 1), 20, None);
         versions.use_version((KEY, 2), 30, None);
         let other = versions.clone();
@@ -232,7 +233,7 @@ mod tests {
         assert_eq!((versions.oldest_cluster_key(), versions.in_use(KEY)), (None, 2));
         let expected = format!("{BLOB_IDS}{}", ClusterKey::new([1; 32]).blob_id_key().to_hex());
         assert_eq!(versions.get(KEY, 1).unwrap().value, expected);
-        assert_eq!(versions.get(KEY, 2).unwrap().value, key(2).value, "the one in use stays");
+        assert_eq!(versions.get(KEY, 2).unwrap().value, key(2).value, "the key in use was retired");
         // A node that was down does not bring the version back.
         let (mut left, mut right) = (versions.clone(), other.clone());
         assert!(!left.merge(other) && right.merge(versions.clone()));

@@ -28,10 +28,10 @@ use crate::server::view::View;
 use crate::traces;
 use crate::users::Users;
 
-/// From this level on, every node of a datacenter supports the event rows.
+/// The feature level from which every node of a datacenter understands the rows that store webhook events.
 const EVENTS_LEVEL: FeatureLevel = FeatureLevel(2);
 
-/// Serves both client ports, and returns what the REST port shows of this node.
+/// Starts the S3 and REST servers. Returns the view from which the REST port reports this node's status.
 pub(super) fn serve(
     config: NodeConfig,
     ports: ClientPorts,

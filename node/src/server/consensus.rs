@@ -1,9 +1,9 @@
 //! Second phase of a node's start: it joins the raft groups of its datacenter. It also starts gossip and volume
 //! replication, because the control group needs them.
 //!
-//! Invariants: the node queries the clocks of its peers, and its last boot that they have recorded, before it stamps,
-//! votes or appends (rollback-detected, stamps-below-durable-bound); volumes and logs of a restored disk are renewed
-//! before any client is served.
+//! Invariants: before the node stamps, votes or appends, it asks its peers for their time and for the last boot of this
+//! node that they recorded (rollback-detected, stamps-below-durable-bound). A node whose disk was restored from an
+//! older state switches to new volumes and a new incarnation of its logs (a *renewal*) before it serves any client.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ use crate::server::replication::{ReplicationParts, compare_config, local_node, r
 use crate::server::storage::Storage;
 use crate::server::tasks::Tasks;
 
-/// The longest that every partition may take to begin a new incarnation of its log.
+/// How long a node waits for all partitions to begin a new incarnation of their logs.
 const RENEWAL_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How often a node checks whether its clock and its disk are fit for leading, and how long they may be unfit before
 /// the node transfers its leaderships.
@@ -48,7 +48,7 @@ const LEAD_LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const UNFIT_MIN: Duration = Duration::from_secs(3);
 /// The longest time that a control command waits for its outcome, and that a single node waits to become leader.
 const CONTROL_WAIT_MS_MAX: u64 = 20_000;
-/// The longest that a node waits at its start for others to make up a quorum: they may be started one by one.
+/// How long a starting node waits for a quorum. The wait is long because the nodes may be started one by one.
 pub const JOIN_WAIT_MS_MAX: u64 = 15 * 60_000;
 
 /// The groups that this node is a member of, and the components that they depend on.
@@ -118,7 +118,8 @@ impl Consensus {
             host.set_founded();
         }
         host.set_takes_leads(clock.refusal().is_none());
-        let boot_counter = identity.boot_counter(); // a renewal has raised it
+        // Read the boot counter only now, because a renewal in `boot::confirm` may have raised it.
+        let boot_counter = identity.boot_counter();
         let replication = replication_config(config, boot_counter, timings).with_gate(members.gate());
 
         let replicas = replicas(config, boot_counter, tls.clone(), Arc::clone(volumes));
@@ -147,9 +148,9 @@ impl Consensus {
         let control_config =
             ControlConfig { renewal, first_map, ..control_config(config, voters, boot_counter, liveness) };
         let control = Control::start(control_config, Arc::clone(&host), Arc::clone(clock), replicas.clone()).await?;
-        // The level may have been raised in entries that this node has received only now.
+        // Check the feature level again, because the entries that this node has just received may have raised it.
         feature_level::check(store, config.feature_level)?;
-        // The map must be as recent as this node's registration, because an older plan must not be carried out.
+        // Refresh the cluster map first, so that this node does not apply a group plan from before its registration.
         map.learn(control.newer_maps(|_| 0));
         let plan = map.groups();
         control.apply_plan(&plan);
@@ -184,8 +185,8 @@ impl Consensus {
     }
 }
 
-/// Transfers this node's leaderships to other nodes while its clock can't be trusted or its disk is full: a leader
-/// stamps the writes of its groups, and refuses those for which its disk has no room.
+/// Transfers this node's leaderships to other nodes while its clock can't be trusted or its disk is full. Such a node
+/// is unfit because a leader stamps the writes of its groups, and refuses those for which its disk has no room.
 async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<DiskRoom>) {
     let mut unfit_since = None;
     loop {
@@ -203,7 +204,7 @@ async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<
     }
 }
 
-/// Informs control as soon as gossip loses or finds a node.
+/// Notifies `control` as soon as gossip reports a change in the set of live nodes.
 async fn follow_liveness(mut members: watch::Receiver<Vec<GossipMember>>, control: Control) {
     let live = |members: &[GossipMember]| -> BTreeSet<NodeId> {
         members.iter().filter(|member| member.live).map(|member| member.node).collect()
@@ -263,7 +264,7 @@ async fn start_gossip(
     Ok(Arc::new(membership))
 }
 
-/// A node is live while gossip receives heartbeats of it; this one always is.
+/// A node is live while gossip receives its heartbeats. The local node always counts as live.
 fn liveness(config: &NodeConfig, gossip: &Arc<ChitchatMembership>) -> Liveness {
     let (own, gossip) = (config.member.id, Arc::downgrade(gossip));
     let (members, announced, own_level) = (gossip.clone(), gossip.clone(), config.feature_level);

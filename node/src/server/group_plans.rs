@@ -14,7 +14,7 @@ use meridian_meta::Meta;
 /// How often the leader checks the plan.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Works until the node stops.
+/// Checks and updates the plan periodically, until the node stops.
 pub(super) async fn plan(control: Control, meta: Meta) {
     // The version of the map whose groups need no change.
     let mut settled = 0;

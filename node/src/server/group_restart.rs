@@ -4,7 +4,7 @@
 //! 1. The other datacenters report how much they have of this datacenter's logs and volumes, and of their own logs.
 //!    If one can't be reached, the operator decides whether to continue without it. The command fails if this node
 //!    needs log entries that no datacenter has any more.
-//! 2. All groups get this node as their only member, and the lost nodes are given up, in one batch.
+//! 2. One write batch makes this node the only member of every group and gives up the lost nodes.
 //! 3. Each partition fetches the entries that only other datacenters have.
 //!
 //! Invariants: nothing changes before the first step has ended; the node does not start until the last step has ended.
@@ -66,7 +66,7 @@ pub struct RestartReport {
     pub volumes: Vec<VolumeReport>,
     /// Other datacenters have everything that was written to `volumes` up to this time; `None` if `volumes` is empty.
     pub bytes_until_ms: Option<u64>,
-    /// What could not be compared or taken back.
+    /// Describes each log that could not be compared with, or recovered from, another datacenter.
     pub problems: BTreeSet<String>,
 }
 
@@ -74,7 +74,7 @@ pub struct RestartReport {
 pub struct PartitionReport {
     /// The number of the partition, or `catalog`.
     pub partition: String,
-    /// Changes that this node had not received, and that other datacenters return.
+    /// The number of changes that were missing on this node and are recovered from other datacenters.
     pub returned: u64,
     /// Every change made up to this time is present, in milliseconds since the Unix epoch.
     pub complete_until_ms: u64,
@@ -110,7 +110,7 @@ pub async fn restart_groups(config: &NodeConfig, request: RestartRequest<'_>) ->
     let (datacenter, node) = (config.datacenter.id, config.member.id);
     let mut identity = Identity::take(&config.data, config.cluster, datacenter, node, super::layout(config))?;
     if identity.disk() == DiskState::Unused {
-        bail!(UsageError(format!("{} holds nothing of this datacenter", config.data.display())));
+        bail!(UsageError(format!("{} holds no data of this datacenter", config.data.display())));
     }
     let storage = Storage::open(config, ProcessMemory::new(&config.limits)).await?;
     let report = Restart::new(config, &storage)?.run(&mut identity, &request).await;
@@ -337,7 +337,8 @@ impl<'a> Restart<'a> {
                     let mut view = Overlay::new(&state);
                     let taken = match batch {
                         Ok(batch) => self.machine(partition).apply(&mut view, &Command::Remote(batch).encode())?,
-                        Err(_) => continue, // already reported, or another datacenter has the entries
+                        // The error is already in `problems`, or another datacenter has the entries.
+                        Err(_) => continue,
                     };
                     match Response::decode(&taken)? {
                         Response::Remote(RemoteOutcome::Applied(cursor)) => {
@@ -373,18 +374,18 @@ impl<'a> Restart<'a> {
     }
 }
 
-/// A log of which another datacenter has more than this node.
+/// A log for which another datacenter has applied more entries than this node.
 struct LongerLog {
     origin: DatacenterId,
     partition: PartitionId,
     /// The name of the datacenter that has more.
     holder: String,
-    /// That datacenter no longer has the next entries.
+    /// Whether `holder` has already trimmed the entries that this node needs next.
     is_trimmed: bool,
 }
 
 impl LongerLog {
-    /// `None` if the histories differ.
+    /// `None` if the holder's log has diverged from the log on this node.
     fn new(origin: DatacenterId, holder: &str, log: &KeptLog) -> Option<Self> {
         let (partition, is_trimmed) = (log.partition, log.is_trimmed);
         let is_continued = is_trimmed || log.batch.is_ok();
@@ -392,9 +393,9 @@ impl LongerLog {
     }
 }
 
-/// Refuses to continue from a node that can't receive the next entries of a log from any datacenter. One datacenter
-/// that has them is enough. Only entries that all datacenters have applied are trimmed (`trim-the-released`), so there
-/// is no gap between that datacenter's entries and those of the others.
+/// Fails if no datacenter can supply the entries of a log that this node needs next. One datacenter that has these
+/// entries is enough. Only entries that all datacenters have applied are trimmed (`trim-the-released`), so there is no
+/// gap between that datacenter's entries and those of the others.
 fn check_continued(logs: &[LongerLog]) -> Result<()> {
     let given: BTreeSet<(DatacenterId, PartitionId)> =
         logs.iter().filter(|log| !log.is_trimmed).map(|log| (log.origin, log.partition)).collect();
@@ -419,8 +420,8 @@ fn check_continued(logs: &[LongerLog]) -> Result<()> {
     )
 }
 
-/// Calls `apply` with the state of a group after its whole log is applied. Given a node and a batch, that node becomes
-/// the only member of the group, and the changes of `apply` are kept. Otherwise nothing changes.
+/// Calls `apply` with the state of a group after its whole log is applied. If `into` is given, its batch receives the
+/// changes of `apply`, and makes its node the only member of the group. Otherwise nothing changes.
 fn change<T>(
     store: &Store,
     group: GroupId,
@@ -458,7 +459,7 @@ fn unreachable(datacenter: &str, reason: &str) -> anyhow::Error {
 }
 
 fn problem(partition: PartitionId, datacenter: &str, reason: &str) -> String {
-    format!("partition {}: {datacenter} returns nothing: {reason}", name_of(partition))
+    format!("partition {}: no entries were recovered from {datacenter}: {reason}", name_of(partition))
 }
 
 fn name_of(partition: PartitionId) -> String {
@@ -469,7 +470,8 @@ fn name(node: &meridian_control::MapNode) -> &str {
     node.addresses.info.name.as_str()
 }
 
-/// The volumes without a replica here, and up to when the other datacenters have all of their bytes.
+/// Returns the volumes without a replica here, and the time up to which the other datacenters have all bytes of these
+/// volumes.
 fn lost_volumes(
     restarted: &RestartedControl,
     kept: &BTreeMap<DatacenterId, KeptVolumes>,
@@ -510,7 +512,8 @@ mod tests {
             log(1, first, "dc-b", true),
             log(1, second, "dc-b", false),
             log(2, PartitionId::CATALOG, "dc-b", true),
-            log(3, second, "dc-c", true), // another log than the one that dc-b returns
+            // The origin differs from that of the log that dc-b supplies, so this is a gap.
+            log(3, second, "dc-c", true),
         ];
         let refusal = check_continued(&trimmed).unwrap_err().to_string();
         assert!(refusal.contains("dc-b (partitions: 0, catalog), dc-c (partitions: 1)"), "{refusal}");

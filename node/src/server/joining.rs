@@ -1,6 +1,6 @@
-//! A datacenter that was added to a running cluster (`meridian dc add`): it begins by copying the metadata of the
-//! others, and becomes a member when that is complete. A datacenter that was founded again after all of its disks were
-//! lost begins in the same way.
+//! Joins a new datacenter to a running cluster (`meridian dc add`). The new datacenter copies the metadata of the other
+//! datacenters, and becomes a member when the copy is complete. A datacenter that was founded again after all of its
+//! disks were lost begins in the same way.
 //!
 //! Replication performs the copy itself. Invariants: no client is served until the partitions are durably marked as
 //! incomplete; the datacenter becomes a member only when every partition has been copied.
@@ -41,8 +41,8 @@ pub(super) async fn begin(replication: &Replication) -> Result<()> {
     }
 }
 
-/// Makes this datacenter a member when it has copied all partitions. Returns then, or at once if the datacenter does
-/// not join.
+/// Makes this datacenter a member when it has copied all partitions. Returns immediately if the datacenter is not
+/// joining.
 pub(super) async fn finish(replication: Replication, own: DatacenterName) {
     while replication.own_state() == DatacenterState::Joining {
         tokio::time::sleep(COMPLETE_LOOK_INTERVAL).await;

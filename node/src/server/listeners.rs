@@ -38,7 +38,7 @@ pub(super) async fn bind(config: &NodeConfig) -> Result<(NodeListeners, ClientLi
 
 pub(super) fn unusable_identity(error: IdentityError) -> anyhow::Error {
     match error {
-        // Its message already says how to fix it.
+        // This error's message already contains advice, so none is added.
         IdentityError::KeyExposed { .. } => UsageError(format!("node.tls: {error}")).into(),
         _ => {
             field("node.tls", error.to_string(), "put the files there that `meridian init` wrote for this node").into()

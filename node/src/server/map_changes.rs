@@ -29,7 +29,7 @@ use crate::server::replication::{peer_datacenter, peer_node};
 /// How often a node checks whether the catalog names other datacenters.
 const CATALOG_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The parts that follow the map.
+/// The components of this node that must be updated when the cluster map changes.
 pub(super) struct MapChanges {
     pub map: ClusterMap,
     pub node: NodeId,
@@ -42,7 +42,7 @@ pub(super) struct MapChanges {
 }
 
 impl MapChanges {
-    /// Works until the node stops.
+    /// Applies each change of the cluster map, until the node stops.
     pub async fn follow(mut self, replication: Replication) {
         let mut changed = self.control.registry_changed();
         let (mut is_first, mut catalog_applied) = (true, None);
@@ -67,7 +67,7 @@ impl MapChanges {
     }
 
     /// Adopts the catalog's rows of the datacenters, if the catalog has applied anything since `applied`. Returns
-    /// whether any is new.
+    /// whether any row is new.
     fn learn_datacenters(&mut self, applied: &mut Option<u64>) -> bool {
         let now = self.meta.applied(PartitionId::CATALOG).ok();
         if now.is_none() || now == *applied {
@@ -87,7 +87,8 @@ impl MapChanges {
     async fn take_over(&self, replication: &Replication) -> Result<()> {
         let datacenters = self.map.datacenters();
         let (own, others) = datacenters.split_first().expect("the own datacenter is configured");
-        // Do this first, so that a new node is admitted when it is called, and a removed node is not.
+        // Update the accepted certificates before the links, so that connections to a new node succeed and connections
+        // to a removed node fail.
         self.members.forget(self.map.forgotten_certificates());
         self.members.replace(self.map.certificates(), self.map.removed_certificates());
         self.secrets.set_nodes(self.map.accepted());

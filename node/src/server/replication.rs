@@ -1,4 +1,5 @@
-//! Third phase of a node's start: it pulls what other datacenters have written, and serves them what this one has.
+//! Third phase of a node's start: replication. The node pulls the writes of other datacenters, and serves the writes of
+//! its own datacenter to them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +73,7 @@ pub(super) fn local_node(config: &NodeConfig) -> LocalNode {
     LocalNode { cluster: config.cluster, datacenter: config.datacenter.id, node: config.member.id }
 }
 
-/// A node as replication reaches it.
+/// Converts a configured node to the name and addresses that replication uses.
 pub(super) fn peer_node(node: &Member) -> PeerNode {
     PeerNode {
         node: node.id,
@@ -83,7 +84,7 @@ pub(super) fn peer_node(node: &Member) -> PeerNode {
     }
 }
 
-/// A datacenter as replication reaches it.
+/// Converts a configured datacenter to the name and addresses that replication uses.
 pub(super) fn peer_datacenter(datacenter: &Datacenter) -> PeerDatacenter {
     let nodes = datacenter.nodes.iter().map(peer_node).collect();
     PeerDatacenter { id: datacenter.id, name: datacenter.name.clone(), nodes }

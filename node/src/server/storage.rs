@@ -33,7 +33,8 @@ impl Storage {
         let room = Arc::new(DiskRoom::new(metadata.clone(), DISK_RESERVE_BYTES));
         let in_room = Arc::clone(&room);
         let store = tokio::task::spawn_blocking(move || {
-            in_room.look(); // a start needs room, too
+            // Check the free space first, because opening the store already writes to the disk.
+            in_room.look();
             Store::open_in(&metadata, &memory.store, in_room)
         });
         let store = store.await??;

@@ -47,7 +47,7 @@ impl Tasks {
         self.stop.send_replace(true);
     }
 
-    /// Waits until they have ended, and aborts those that take too long.
+    /// Waits until all tasks have ended. Aborts the tasks that still run after `SERVERS_GRACE`.
     pub async fn join(mut self) {
         let ended = tokio::time::timeout(SERVERS_GRACE, async { while self.running.join_next().await.is_some() {} });
         if ended.await.is_err() {

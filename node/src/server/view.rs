@@ -143,7 +143,7 @@ impl NodeView for View {
                 None => "the control group has no leader yet, or no volume is writable".to_owned(),
             });
         }
-        // A follower without a majority continues to report the last leader.
+        // The leader checks above miss a lost majority, because a follower continues to report the last leader.
         missing.extend(self.lost_majority());
         Readiness { ready: missing.is_empty(), missing }
     }

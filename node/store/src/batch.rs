@@ -1,8 +1,8 @@
 //! Writes that become visible together and are replayed together.
 //!
-//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing; keys are encoded
-//! when they are added, so a batch must not be kept across the installation of a snapshot into its group (both are done
-//! by the one owner of the group's state).
+//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing. A batch must not
+//! be kept across the installation of a snapshot into its group, because its keys already contain the group's old
+//! prefix. The single owner of the group's state both writes batches and installs snapshots, so it can ensure this.
 
 use meridian_index::kv::WriteSet;
 use rocksdb::WriteBatch;
@@ -11,10 +11,10 @@ use crate::GroupId;
 use crate::empty_ranges::Change;
 use crate::engine::{Engine, key};
 
-/// Which of a group's two key ranges.
+/// Selects one of the two key ranges of a raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
-    /// The rows of the group's state machine. Views see it.
+    /// The rows of the group's state machine. `GroupView` and `LiveView` read this column.
     State,
     /// The group's raft log, vote and marks.
     Log,
@@ -73,7 +73,7 @@ impl<'s> Batch<'s> {
         self.writes.batch.delete_range_cf(self.engine.handle(column), start, end);
     }
 
-    /// Adds what a machine wrote to its state.
+    /// Adds the writes of a state machine to the group's `State` column.
     pub fn extend(&mut self, group: GroupId, writes: &WriteSet) {
         let prefix = self.engine.state_prefix(group);
         for (row, value) in writes {

@@ -31,7 +31,7 @@ type Prefix = [u8; 4];
 pub(crate) struct EmptyRange {
     pub(crate) start: Arc<[u8]>,
     pub(crate) end: Arc<[u8]>,
-    /// About how many deleted rows are in it: what a scan saves.
+    /// The approximate number of deleted rows in the range, which is the work that a scan saves by skipping it.
     pub(crate) deleted: u64,
 }
 
@@ -40,12 +40,12 @@ fn successor(key: &[u8]) -> Arc<[u8]> {
     [key, &[0]].concat().into()
 }
 
-/// Ascending; they neither overlap nor touch.
+/// A list of ranges in ascending order. The ranges neither overlap nor touch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct EmptyRanges(Vec<EmptyRange>);
 
 impl EmptyRanges {
-    /// The first range that ends after `key`; it may contain it.
+    /// The first range that ends after `key`. The range may contain `key`.
     pub(crate) fn next(&self, key: &[u8]) -> Option<&EmptyRange> {
         self.0.get(self.0.partition_point(|range| *range.end <= *key))
     }
@@ -82,7 +82,7 @@ impl EmptyRanges {
         self.drop_least();
     }
 
-    /// Keeps the ranges that save the most.
+    /// If there are too many ranges, evicts the one with the fewest deleted rows.
     fn drop_least(&mut self) {
         if self.0.len() > RANGES_MAX {
             let least = self.0.iter().enumerate().min_by_key(|(_, range)| range.deleted);
@@ -162,7 +162,7 @@ impl Known {
         (snapshot(), ranges)
     }
 
-    /// Called before a batch becomes visible. The result is to be kept until `written` has returned.
+    /// Called before a batch becomes visible. Hold the returned guard until `written` has returned.
     pub(crate) fn writing(&self, changes: &[Change]) -> RwLockReadGuard<'_, ()> {
         let writing = self.writes.read();
         self.update(changes, |change| !change.deleted);
@@ -172,7 +172,8 @@ impl Known {
     /// Called when a batch is visible.
     pub(crate) fn written(&self, changes: &[Change]) {
         if changes.iter().any(|change| change.deleted) {
-            self.update(changes, |_| true); // all, because a batch may write a row that it has deleted before
+            // Apply the puts too, because a batch may delete a row and then write it again.
+            self.update(changes, |_| true);
         }
     }
 
@@ -194,9 +195,9 @@ impl Known {
     }
 
     /// Records a range that a scan has found empty. Rows may have been written since the snapshot of that scan, so
-    /// `visit_rows` checks again. It passes the key of each row that is now in the range to a callback, until the
-    /// callback returns false. It returns whether the read succeeded. Rows that are written meanwhile split the range
-    /// as usual.
+    /// `visit_rows` checks again. `visit_rows` passes the key of each row that is now in the range to a callback, until
+    /// the callback returns false, and returns whether the read succeeded. Rows that are written meanwhile split the
+    /// range as usual.
     pub(crate) fn learn(
         &self,
         prefix: Prefix,
@@ -204,7 +205,8 @@ impl Known {
         visit_rows: impl FnOnce(&mut dyn FnMut(&[u8]) -> bool) -> bool,
     ) {
         {
-            // A write that is running might have read the ranges earlier, and become visible only after the check.
+            // Wait for running writes. Such a write has not seen the new range, and its row could become visible only
+            // after `visit_rows` has checked the range.
             let Some(_no_writes) = self.writes.try_write_for(WRITES_WAIT_MAX) else { return };
             let mut groups = self.groups.write();
             let group = groups.entry(prefix).or_default();

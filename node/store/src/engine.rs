@@ -1,10 +1,12 @@
 //! The open RocksDB database, the key prefix of each group, and the failure state.
 //!
-//! A group's state lies in one of two slots: a snapshot from a peer is written to the other one while the state is
-//! still in use, and becomes the state when the slot row flips. The slot is the top bit of the key's prefix.
+//! Each group has two key ranges, called slots. The *slot row* says which slot holds the group's state. A snapshot from
+//! a peer is written to the unused slot, and becomes the state when the slot row flips. The slot is the top bit of the
+//! key's prefix.
 //!
 //! Invariants: slot row and slot map change under the write lock of `slots`, and a view takes its RocksDB snapshot
-//! under the read lock, so that a view sees one whole state; once failed, always failed (failed-sync-is-final).
+//! under the read lock, so that a view sees one whole state. A store that has failed stays failed
+//! (failed-sync-is-final).
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -22,7 +24,7 @@ use crate::store::SyncHook;
 use crate::wal::SyncMark;
 use crate::{StoreError, options};
 
-/// The one of a group's two key ranges that holds its state.
+/// One of the two key ranges that can hold a group's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Slot {
     First = 0,
@@ -73,7 +75,7 @@ pub(crate) struct Engine {
     /// The last sequence number that a finished sync covers.
     synced: Mutex<u64>,
     hook: Option<SyncHook>,
-    /// Syncs wait here while the disk is full: a WAL write that runs out of space fails the store.
+    /// Makes syncs wait while the disk is full, because a WAL write that runs out of space would fail the store.
     pub(crate) room: Option<Arc<DiskRoom>>,
 }
 
@@ -128,7 +130,7 @@ impl Engine {
         Ok(found.map_err(StoreError::rocks("read a row"))?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// Writes without a sync. An error fails the store: what the WAL then holds is not known.
+    /// Writes without a sync. An error fails the store, because the contents of the WAL are then unknown.
     pub(crate) fn write(&self, writes: Writes) -> Result<(), StoreError> {
         self.check()?;
         let Writes { batch, changes } = writes;
@@ -223,7 +225,7 @@ impl Engine {
         rows.status().map_err(StoreError::rocks("read the slot rows"))
     }
 
-    /// A crash in the middle of an installation leaves rows in the slot that is not in use.
+    /// Deletes the rows that a crash during a snapshot installation has left in an unused slot.
     fn drop_unfinished_installs(&self) -> Result<(), StoreError> {
         let mut writes = Writes::default();
         let mut rows = self.database.raw_iterator_cf(self.handle(Column::State));

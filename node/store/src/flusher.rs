@@ -53,7 +53,7 @@ impl Flusher {
             return done(Err(StoreError::Closed));
         }
         waiting.callbacks.push(done);
-        // A thread in the middle of a sync checks the queue again before it sleeps: this wakes only a sleeping one.
+        // Wake the sync thread if it sleeps. If it is busy, it checks the queue again after its current sync.
         self.queue.changed.notify_one();
     }
 }
@@ -63,8 +63,8 @@ impl Drop for Flusher {
         self.queue.waiting.lock().stopping = true;
         self.queue.changed.notify_one();
         let Some(thread) = self.thread.take() else { return };
-        // The last handle of a store may be dropped inside a callback; a thread can't join itself, and it is about to
-        // end.
+        // A callback may drop the last handle of the store, and then this code runs on the sync thread. Skip the join
+        // in that case: a thread can't join itself, and this one is about to end.
         if thread.thread().id() != thread::current().id() && thread.join().is_err() {
             tracing::error!("the sync thread panicked");
         }

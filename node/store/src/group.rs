@@ -2,7 +2,7 @@
 //!
 //! Invariants: the mapping is part of the disk format and never changes; partitions start at 16, so that the numbers
 //! below stay free for single groups, such as control and catalog; an id fits 31 bits, because the top bit of a prefix
-//! is the slot.
+//! selects one of the group's two state slots (see `engine`).
 
 use std::fmt;
 

@@ -1,8 +1,9 @@
 //! Replaces a group's whole state by rows from a peer, so that a crash leaves the old state or the new one.
 //!
-//! The rows go to the slot that is not in use, in batches of bounded size; `finish` flips the slot row, drops the
-//! old slot and writes the caller's own rows in one batch. What a crash left in the unused slot is dropped when the
-//! store is opened (`engine`), and before the next installation.
+//! Each group has two key ranges (slots), and a slot row that selects the current one. The new rows go to the unused
+//! slot, in batches of bounded size. `finish` flips the slot row, drops the old slot and writes the caller's own rows
+//! in one batch. What a crash left in the unused slot is dropped when the store is opened (`engine`), and before the
+//! next installation.
 //!
 //! Invariants: at most one installation per group; readers see the old state until `finish`; views made before it keep
 //! the old state for as long as they live.
@@ -40,7 +41,7 @@ impl Installation {
         self.group
     }
 
-    /// Adds a row; blocks for the disk now and then.
+    /// Adds a row. Blocks on disk I/O whenever a full batch is written.
     ///
     /// # Errors
     /// `StoreError` when the store fails.

@@ -12,8 +12,8 @@ pub struct SharedMemory {
 }
 
 impl SharedMemory {
-    /// `cache_bytes` for blocks read from disk, `write_buffer_bytes` for rows not yet flushed to tables. Both are
-    /// soft: a write is never stalled because another store of the process is busy.
+    /// `cache_bytes` for blocks read from disk, `write_buffer_bytes` for rows not yet flushed to tables. Both limits
+    /// are soft: a write is never stalled because another store of the process is busy.
     pub fn new(cache_bytes: usize, write_buffer_bytes: usize) -> Self {
         Self {
             cache: Cache::new_lru_cache(cache_bytes),

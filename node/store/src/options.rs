@@ -44,7 +44,7 @@ pub(crate) fn database(memory: &SharedMemory) -> Options {
     options.set_bytes_per_sync(1 << 20);
     options.set_max_log_file_size(INFO_LOG_BYTES);
     options.set_keep_log_file_num(INFO_LOG_FILES);
-    // No periodic work in an idle process.
+    // Disable periodic statistics, so that an idle process does no work.
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options.set_skip_stats_update_on_db_open(true);
@@ -56,8 +56,8 @@ fn column(memory: &SharedMemory, write_buffer_bytes: usize) -> Options {
     table.set_block_cache(&memory.cache);
     table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
-    // As a single block, the filter of a large table would not fit a cache shard, and every lookup would read it (ADR
-    // 0116).
+    // Partition the filters. As a single block, the filter of a large table would not fit a cache shard, and every
+    // lookup would read it (ADR 0116).
     table.set_partition_filters(true);
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_cache_index_and_filter_blocks(true);

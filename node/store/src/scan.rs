@@ -28,7 +28,7 @@ pub(crate) struct Rows<'s> {
     pub(crate) snapshot: Option<&'s Snapshot<'s>>,
     /// The ranges that have no rows in this snapshot.
     pub(crate) empty: Arc<EmptyRanges>,
-    /// Whether to record what turns out to be empty.
+    /// Whether the scan records the empty ranges that it finds.
     pub(crate) learns: bool,
 }
 
@@ -120,12 +120,13 @@ impl<'s> Rows<'s> {
             let read = now.forward_keys(start, &end, &mut |row, _| {
                 if take(&key(self.prefix, row)) { Step::Next } else { Step::Stop }
             });
-            read.is_ok() // a reader that needs the rows will get the error
+            // Dropping the error is safe: a reader that needs these rows will hit it too.
+            read.is_ok()
         });
     }
 }
 
-/// What a scan has passed since the last row.
+/// Counts the deleted rows and empty ranges that a scan has skipped since the last live row.
 struct Passed {
     /// RocksDB's counters of this thread.
     counters: PerfContext,
@@ -145,7 +146,7 @@ impl Passed {
         of(PerfMetric::InternalDeleteSkippedCount) + of(PerfMetric::InternalKeySkippedCount)
     }
 
-    /// Counts what a step of the iterator passes.
+    /// Runs one step of the iterator, and counts the deleted rows that it skips.
     fn count(&mut self, step: impl FnOnce()) {
         let before = self.counted();
         step();
@@ -158,7 +159,7 @@ impl Passed {
         (self.deleted, self.ranges) = (0, 0);
     }
 
-    /// The scan has come to a row, or to its end.
+    /// Called when the scan reaches a live row or its end. Records the gap before `found` if it was costly to cross.
     fn reach(&mut self, rows: &Rows<'_>, found: &[u8]) {
         let effort = self.deleted + self.ranges * RANGE_EFFORT;
         if effort > PASSED_MAX && rows.learns && self.start.as_slice() < found {

@@ -33,7 +33,7 @@ pub struct Store {
 }
 
 struct Inner {
-    /// Declared first: the flusher ends, and syncs a last time, before the database closes.
+    /// Declared first, so that the flusher is dropped, and syncs a last time, before the database closes.
     flusher: Flusher,
     engine: Arc<Engine>,
     installing: Arc<Mutex<HashSet<GroupId>>>,
@@ -82,7 +82,7 @@ impl Store {
         Self::open_with(path, memory, None)
     }
 
-    /// `open`; syncs then wait while the disk has no room for them.
+    /// Like `open`, but syncs wait while the disk has no room for them.
     ///
     /// # Errors
     /// As `open`.
@@ -227,7 +227,7 @@ impl Store {
         Installation::begin(self.inner.engine.clone(), group, exclusive)
     }
 
-    /// How much of a group's state lies before `row`, in percent, as far as it has been written to files. An estimate
+    /// The percentage of a group's state that lies before `row`. Only rows in table files count. An estimate
     /// for progress displays; `None` for a small state.
     pub fn percent_before(&self, group: GroupId, row: &[u8]) -> Option<u8> {
         self.inner.engine.percent_before(group, row)
@@ -239,7 +239,8 @@ impl Store {
         self.inner.engine.check()
     }
 
-    /// What the disk has room for, as far as is known.
+    /// The kinds of writes that the disk still has room for. A store that does not track free space assumes that there
+    /// is room.
     pub fn room(&self) -> Room {
         self.inner.engine.room.as_ref().map_or(Room::Metadata, |room| room.room())
     }

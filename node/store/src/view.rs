@@ -32,7 +32,7 @@ struct ViewInner {
     pinned: Pinned,
     group: GroupId,
     prefix: [u8; 4],
-    /// Ranges without rows at that moment.
+    /// The key ranges that are known to be empty in the pinned snapshot.
     empty: Arc<EmptyRanges>,
 }
 

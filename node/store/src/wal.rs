@@ -17,7 +17,8 @@
 //! mark       = magic 8 | store identity 16 | sequence u64 LE | crc32c u32 LE, as "log data" in such a payload
 //! ```
 //!
-//! The identity keeps a client from planting a mark in a row that it stores.
+//! A mark contains the store's identity, which clients don't know. So a client can't forge a mark inside a row that it
+//! stores.
 //!
 //! Invariants: only the end of the last log file that holds a whole record is ever cut, and only after a whole record;
 //! nothing is cut where a mark proves that it had been synced; a log that fails the check is left untouched.
@@ -97,7 +98,7 @@ enum FragmentKind {
     First,
     Middle,
     Last,
-    /// Settings of the log itself; no batch.
+    /// A record with settings of the log itself. It contains no write batch.
     Setting,
 }
 
@@ -108,7 +109,7 @@ struct Fragment<'b> {
     size: usize,
 }
 
-/// The fragment at the start of `bytes`, which end with their block or file.
+/// Parses the fragment at the start of `bytes`. The slice must end where the block or the file ends.
 fn fragment(bytes: &[u8]) -> Result<Fragment<'_>, &'static str> {
     if bytes.len() < HEADER_LENGTH {
         return Err("the header of a record is cut short");
@@ -212,7 +213,7 @@ fn head(mut begun: Vec<u8>, payload: &[u8]) -> Vec<u8> {
     begun
 }
 
-/// The last sequence number that a batch uses; none for a batch of a mark alone.
+/// The last sequence number that a batch uses. `None` if the batch contains only a mark.
 fn last_sequence(head: &[u8]) -> Option<u64> {
     let first = u64::from_le_bytes(head.get(..8)?.try_into().ok()?);
     let count = u32::from_le_bytes(head.get(8..12)?.try_into().ok()?);

@@ -1,4 +1,4 @@
-//! Sends spans to a receiver of OTLP over gRPC, in batches, by a thread of OpenTelemetry's SDK.
+//! Sends spans to an OTLP receiver over gRPC. A thread of the OpenTelemetry SDK sends them in batches.
 //!
 //! Invariants: the queue of the SDK is bounded, and spans that do not fit are dropped; a batch has a deadline.
 
@@ -54,7 +54,7 @@ pub enum TracesError {
     Exporter(String),
 }
 
-/// The SDK's parts.
+/// The OpenTelemetry provider and tracer, and the sampling policy.
 pub(crate) struct Exporter {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
@@ -62,7 +62,8 @@ pub(crate) struct Exporter {
 }
 
 impl Exporter {
-    /// Connects when there are spans. Must be called on the runtime, which drives the connection.
+    /// Starts the exporter, which connects lazily when it has spans to send. Must be called on the Tokio runtime, which
+    /// drives the connection.
     pub fn start(config: &TracesConfig) -> Result<Self, TracesError> {
         let mut endpoint = Endpoint::from_shared(config.endpoint.clone())?;
         endpoint = endpoint.timeout(EXPORT_TIMEOUT).connect_timeout(CONNECT_TIMEOUT);
@@ -78,7 +79,8 @@ impl Exporter {
         ];
         let resource = Resource::builder().with_service_name(SERVICE).with_attributes(labels).build();
         let provider = SdkTracerProvider::builder()
-            .with_sampler(Sampler::AlwaysOn) // `Sampling` has decided before
+            // The SDK must keep every span, because `Sampling` has already chosen the requests.
+            .with_sampler(Sampler::AlwaysOn)
             .with_resource(resource)
             .with_batch_exporter(exporter)
             .build();

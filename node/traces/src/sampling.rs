@@ -1,6 +1,6 @@
 //! Which requests are traced.
 //!
-//! Invariant: clients can't make a node trace more than `DEMANDED_PER_SECOND_MAX` requests a second.
+//! Invariant: at most `DEMANDED_PER_SECOND_MAX` requests a second are traced on the demand of clients.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -9,11 +9,11 @@ use meridian_types::TraceParent;
 
 /// Maximum number of requests per second that are traced because the client asks for it.
 const DEMANDED_PER_SECOND_MAX: u64 = 100;
-/// The second in the upper bits of `demanded`, the count in the lower ones.
+/// The number of low bits of `demanded` that count requests. The upper bits hold the second that they are counted for.
 const COUNT_BITS: u32 = 16;
 const MILLION: u64 = 1_000_000;
 
-/// Decides for each request.
+/// Decides for each request whether it is traced.
 pub(crate) struct Sampling {
     /// The number of traced requests per million.
     share: u64,

@@ -1,4 +1,4 @@
-//! Spans and where they begin. All of these are empty for a request that is not sampled.
+//! `Tracer`, `Span` and `Parent`. For a request that is not sampled, spans and parents are empty and do nothing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ struct Active {
     parent: Parent,
 }
 
-/// Where further spans of a trace begin. The default is no trace.
+/// A handle for creating child spans in a trace. The default belongs to no trace.
 #[derive(Clone, Default)]
 pub struct Parent(Option<Arc<Origin>>);
 
@@ -66,7 +66,7 @@ impl Tracer {
     pub async fn shutdown(&self) {
         let Some(exporter) = self.0.clone() else { return };
         if let Err(error) = tokio::task::spawn_blocking(move || exporter.shutdown()).await {
-            tracing::debug!(%error, "the export of traces did not end");
+            tracing::debug!(%error, "the trace exporter did not shut down");
         }
     }
 }

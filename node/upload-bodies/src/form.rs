@@ -117,7 +117,7 @@ fn base_name(path: &str) -> &str {
     path.rsplit(['/', '\\']).next().unwrap_or_default()
 }
 
-/// How much was read in search of the file.
+/// Tracks how many bytes of the body were read, and whether the file field has been found.
 #[derive(Default)]
 struct Search {
     found: AtomicBool,

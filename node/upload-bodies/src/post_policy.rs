@@ -175,7 +175,7 @@ fn listed(items: &[Value]) -> Result<Condition, PolicyError> {
     }
 }
 
-/// S3 accepts `\$` for a dollar sign in a policy, which is not a valid JSON escape.
+/// Replaces `\$` with `$`. S3 accepts this escape in a policy, although it is not valid JSON.
 fn without_escaped_dollars(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut letters = text.chars().peekable();

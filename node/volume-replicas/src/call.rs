@@ -1,5 +1,5 @@
-//! Calls from one node to another about a volume: a path and a query at the bulk port, see
-//! docs/formats/replica-calls.md.
+//! Calls from one node to another about a volume: each is an HTTP request to the bulk port, which carries volume data
+//! between nodes. See docs/formats/replica-calls.md.
 //!
 //! ```text
 //! POST /v1/replica/VERB?cluster=HEX&datacenter=N&from=NODE&to=NODE&volume=N&generation=N&epoch=N&…
@@ -83,7 +83,7 @@ pub(crate) enum Verb {
         offset: u64,
         length: u64,
     },
-    /// The response is the deleted needles after the first `skip` ones, encoded.
+    /// The response is the encoded list of deleted needles, without its first `skip` entries.
     Deletes {
         skip: u64,
     },

@@ -26,7 +26,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::error::{PeerError, Refusal};
 
-/// Concurrent connections to one node, for each lane.
+/// Maximum number of connections in one pool. `peers` keeps two pools per node: for appends, and for other calls.
 const CONNECTIONS_MAX: usize = 8;
 /// Limit for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -109,7 +109,8 @@ impl PeerClient {
             let mut connection = self.connection().await?;
             let response = self.exchange(&mut connection, path, body, size_max).await?;
             if !connection.is_closed() {
-                self.idle.lock().push(connection); // bounded by the permits
+                // The idle list needs no limit of its own, because the permits limit the connections.
+                self.idle.lock().push(connection);
             }
             response.map_err(|refusal| PeerError::Refused { address: self.address.clone(), refusal })
         };

@@ -1,8 +1,8 @@
 //! Throttles repair copies while they increase the latency of client writes.
 //!
 //! The appends of this node show the latency that clients see: they use the same disks and links as the copies. While
-//! no copy runs, their latency is the reference. When it is clearly higher during copies, each piece is followed by a
-//! pause.
+//! no copy runs, the latency of appends is the baseline. When the latency is clearly higher during copies, each copy
+//! pauses after every piece that it transfers.
 //!
 //! Invariants: copies do not pause on a node without clients; copies run at least a fifth of the time.
 
@@ -20,7 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const DELAY_ALLOWED: Duration = Duration::from_millis(2);
 /// The usual latency is a moving average over about this many appends.
 const USUAL_APPENDS: u32 = 64;
-/// Appends within this time after a piece, and its pause, may have been delayed by it.
+/// Appends within this time after a piece and its pause may have been delayed by the copy, so they don't count towards
+/// the usual latency.
 const COPYING_FOR: Duration = Duration::from_secs(2);
 
 /// Shared by all copies to one node.
@@ -44,7 +45,7 @@ impl CopyPace {
     }
 }
 
-/// The decisions, without a clock.
+/// The pacing logic. It reads no clock, so tests can pass in the time.
 #[derive(Default)]
 struct Pace {
     usual: Option<Duration>,

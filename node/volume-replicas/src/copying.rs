@@ -52,7 +52,7 @@ impl Replicas {
     /// Sets the reader of mirrors, once; until then only replicas of this datacenter are copied.
     pub fn attach_mirrors(&self, mirrors: Arc<dyn MirrorReader>) {
         if self.inner.mirrors.set(mirrors).is_err() {
-            tracing::error!("the reader of mirrors was set before");
+            tracing::error!("a mirror reader is already attached");
         }
     }
 
@@ -77,7 +77,7 @@ impl Replicas {
         }
     }
 
-    /// Applies the deletes of these nodes to the local replica. Nodes that do not respond are skipped.
+    /// Fetches the deletes from `holders` and applies them to the local replica. Nodes that do not respond are skipped.
     pub async fn take_deletes(&self, volume: VolumeId, holders: &[NodeId]) {
         let Some(placement) = self.inner.peers.placement(volume) else { return };
         for node in holders.iter().filter(|node| **node != self.node()) {
@@ -125,7 +125,7 @@ impl Inner {
                 Err(reason) => {
                     reasons.push(reason);
                     sources.next();
-                    // The needles before a corrupt one were kept.
+                    // Continue at the durable end, because a failed `fill` keeps the needles before the corrupt one.
                     offset = self.volumes.state(volume).map_or(offset, |status| status.durable);
                 }
             }

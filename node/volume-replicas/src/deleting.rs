@@ -17,11 +17,11 @@ pub const KEYS_IN_CALL_MAX: usize = 1 << 16;
 
 impl Replicas {
     /// Deletes up to `KEYS_IN_CALL_MAX` needles of one volume; durable on every replica on return. `end_offset` is the
-    /// greatest end of any of them.
+    /// greatest end offset of these needles.
     ///
     /// # Errors
-    /// The error of the first replica that failed; the others have deleted them. `NoSuchVolume` unless the volume is
-    /// registered here.
+    /// The error of the first replica that failed; the other replicas have deleted the needles. `NoSuchVolume` unless
+    /// the volume is registered here.
     pub async fn delete_all(
         &self,
         volume: VolumeId,

@@ -52,7 +52,7 @@ pub struct NodeAddress {
     pub server_name: String,
 }
 
-/// The registry as this node knows it. It responds from memory, because it is read on every append.
+/// This node's view of the volume registry. Lookups must be served from memory, because every append makes one.
 #[async_trait]
 pub trait ReplicaDirectory: Send + Sync + 'static {
     /// A volume of this datacenter.

@@ -1,9 +1,9 @@
 //! Seals a volume on all replicas, and brings replicas that missed the seal up to date.
 //!
-//! Control runs three steps, each of which may be repeated after a crash: `seal` fences the replicas and returns the
-//! length at which they have to end; control commits that length to the registry; `end` sends it to the replicas. A
-//! replica that was unreachable catches up with `reconcile`: it truncates bytes beyond the length
-//! (committed-bytes-only), or copies those that are missing (`copying`).
+//! The control group runs three steps, each of which may be repeated after a crash. First, `seal` fences the replicas
+//! and returns the volume's final length. Then the control group commits that length to the volume registry. Finally,
+//! `end` sends the length to the replicas. A replica that was unreachable catches up with `reconcile`: it truncates
+//! bytes beyond the length (committed-bytes-only), or copies those that are missing (`copying`).
 //!
 //! Invariants: seal-keeps-acknowledged, by `protocol::sealing`; no replica is truncated before the registry has the
 //! length.
@@ -92,8 +92,8 @@ impl Replicas {
 impl Inner {
     async fn fence_at(&self, placement: &Placement, node: NodeId) -> FenceResponse {
         let is_live = self.peers.directory().is_none_or(|directory| directory.is_live(node));
-        // A node that gossip considers dead gets a shorter deadline, because W_data waits until the volume is sealed
-        // (closed-before-watermark).
+        // A node that gossip considers dead gets a shorter deadline, because the data watermark (W_data) can't advance
+        // until the volume is sealed (closed-before-watermark).
         let deadline = if is_live { self.config.timings.fence_max } else { self.config.timings.fence_silent_max };
         let report = if node == self.config.local.node {
             match tokio::time::timeout(deadline, self.fence_here(placement.volume, placement.epoch)).await {

@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::sealing::Undecided;
 use crate::protocol::secondary::Refused;
 
-/// See the module.
+/// The error of an operation on the replicas of a volume.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     /// An error of the only replica, which is local.
     #[error(transparent)]
     Volume(#[from] VolumeError),
     /// The append was not acknowledged; the needle may still be in the volume.
-    #[error("volume {volume} takes no append: {reason}")]
+    #[error("volume {volume} refused the append: {reason}")]
     TakeAnother { volume: VolumeId, reason: String },
     #[error("append to volume {volume}: {reason}")]
     Append { volume: VolumeId, reason: String },
-    /// Reported by a complete replica.
+    /// The needle certainly does not exist, because a complete replica has reported that.
     #[error("no needle {0:?}")]
     NoSuchNeedle(Fid),
     #[error("no replica of volume {volume} could be read: {reason}")]
@@ -42,7 +42,8 @@ impl ReplicaError {
         }
     }
 
-    /// Whether the same append may succeed at once in another volume; the caller reports the failed one.
+    /// Whether the same append may succeed at once in another volume; the caller reports the failed volume to the
+    /// control group.
     pub fn take_another(&self) -> bool {
         match self {
             Self::Volume(error) => error.take_another(),
@@ -70,13 +71,13 @@ pub enum PeerError {
     Connect { address: String, source: std::io::Error },
     #[error("no response from {address} within {after_ms} ms")]
     Deadline { address: String, after_ms: u128 },
-    #[error("{address} broke the exchange: {source}")]
+    #[error("the request to {address} was interrupted: {source}")]
     Exchange { address: String, source: hyper::Error },
     #[error("{address} refuses: {refusal}")]
     Refused { address: String, refusal: Refusal },
     #[error("{address} sent a response that can't be decoded: {reason}")]
     Response { address: String, reason: String },
-    #[error("{name:?} is no server name")]
+    #[error("{name:?} is not a valid server name")]
     Name { name: String },
 }
 
@@ -87,7 +88,7 @@ pub enum Refusal {
     Call(String),
     #[error("the call is of another cluster")]
     OtherCluster,
-    #[error("the call is of datacenter {0}")]
+    #[error("the call comes from another datacenter ({0})")]
     OtherDatacenter(DatacenterId),
     #[error("the call is for node {0}, which is not this one")]
     OtherNode(NodeId),
@@ -112,7 +113,7 @@ pub enum Refusal {
     /// The append may succeed in another volume.
     #[error("{0}")]
     TakeAnother(String),
-    /// Certain, because this replica is complete.
+    /// The needle certainly does not exist, because the responding replica is complete.
     #[error("no such needle")]
     NoSuchNeedle,
     #[error("{0}")]

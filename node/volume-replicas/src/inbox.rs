@@ -1,7 +1,8 @@
 //! A queue that is processed on a blocking thread; the thread runs only while there are items.
 //!
-//! Invariants: one owner at a time, so its state needs no further synchronization; every item is processed. The queue
-//! itself has no limit: each kind of item is bounded by its producer.
+//! Invariants: only one thread, the *owner*, processes items at a time, so the state that it works on needs no further
+//! synchronization. Every item is processed. The queue itself has no limit: each kind of item is bounded by its
+//! producer.
 
 use std::collections::VecDeque;
 
@@ -21,14 +22,15 @@ impl<T> Inbox<T> {
         Self { state: Mutex::new(State { queue: VecDeque::new(), owned: false }) }
     }
 
-    /// Returns true when the caller has to start an owner.
+    /// Returns true when the caller has to start a thread to process the queue.
     pub(crate) fn put(&self, item: T) -> bool {
         let mut state = self.state.lock();
         state.queue.push_back(item);
         !std::mem::replace(&mut state.owned, true)
     }
 
-    /// Takes all items. If there are none and the owner is `idle`, it stops being the owner.
+    /// Takes all items. If there are none and `idle` is set, returns `None`, and the calling thread stops being the
+    /// owner.
     pub(crate) fn take(&self, idle: bool) -> Option<VecDeque<T>> {
         let mut state = self.state.lock();
         if state.queue.is_empty() && idle {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::replicas::Replicas;
 
-/// See the module. The set holds at most the volumes that this node leads.
+/// The volumes in which the outcome of every write is known. Only volumes that this node leads are in the set.
 #[derive(Default)]
 pub(crate) struct KnownWrites(Mutex<BTreeSet<VolumeId>>);
 
@@ -29,7 +29,7 @@ impl KnownWrites {
         self.0.lock().remove(&volume);
     }
 
-    /// An append that begins now.
+    /// Returns a guard for an append that begins now.
     pub(crate) fn append(&self, volume: VolumeId) -> UnknownAppend<'_> {
         UnknownAppend { writes: self, volume, is_known: false }
     }

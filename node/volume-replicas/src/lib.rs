@@ -1,9 +1,10 @@
-//! Replicas of a volume inside one datacenter: appended in one order, byte-identical, committed when all have the
-//! bytes, sealed by agreement (seal-keeps-acknowledged), repaired by copying ranges.
+//! Replicates a volume inside one datacenter. All replicas append in the same order and are byte-identical. An append
+//! is committed when all replicas have its bytes. Replicas are sealed at an agreed length (seal-keeps-acknowledged),
+//! and repaired by copying ranges.
 //!
 //! `protocol` is pure and makes the decisions; the rest is a thin shell over the files of `meridian-volume` and the
-//! bulk port. A `ReplicaDirectory`, which control implements, says where replicas are. Mirrors in other datacenters
-//! belong to the replication driver. See docs/architecture.md and docs/formats/replica-calls.md.
+//! bulk port. A `ReplicaDirectory`, which the control group implements, says where replicas are. Mirrors in other
+//! datacenters belong to the replication driver. See docs/architecture.md and docs/formats/replica-calls.md.
 //!
 //! Invariants:
 //! - An append is acknowledged when it is durable on every replica, in order (promise 1, seal-keeps-acknowledged).

@@ -32,7 +32,7 @@ enum Lane {
     Others,
 }
 
-/// See the module.
+/// The connection pools and the recent failures of all peer nodes.
 pub(crate) struct Peers {
     pub(crate) local: LocalNode,
     identity: Option<Identity>,
@@ -59,7 +59,7 @@ impl Peers {
 
     pub(crate) fn attach(&self, directory: Arc<dyn ReplicaDirectory>) {
         if self.directory.set(directory).is_err() {
-            tracing::error!("the directory of replicas was set before");
+            tracing::error!("a replica directory is already attached");
         }
     }
 

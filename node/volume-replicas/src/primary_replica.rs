@@ -1,8 +1,9 @@
-//! The shell of a volume's primary: performs the effects of `protocol::primary` on the local file and over the links.
+//! The I/O side (shell) of a volume's primary. It performs the effects that the state machine in `protocol::primary`
+//! (the core) returns, on the local file and over the network.
 //!
-//! Appends wait in a bounded queue. The owner of the inbox places all waiting appends as one batch, sends it to the
-//! secondaries, and writes and syncs it locally at the same time. One sync for each replica therefore serves all of
-//! them, and the next batch is sent before the previous one is acknowledged.
+//! Appends wait in a bounded queue. One worker thread combines all waiting appends into a batch, sends it to the
+//! secondaries, and writes and syncs it locally at the same time. One sync per replica therefore serves all these
+//! appends, and the next batch is sent before the previous one is acknowledged.
 //!
 //! Invariants: an append succeeds only on the core's `Commit`, in the order of the offsets; after the first failure all
 //! waiting and later appends are refused.
@@ -59,7 +60,7 @@ enum Item {
     Event(Event),
 }
 
-/// State of the inbox's owner.
+/// The state of the worker thread that processes the inbox.
 struct Work {
     core: Primary,
     waiting: VecDeque<Append>,
@@ -76,7 +77,7 @@ struct Sent {
     spans: Vec<(NodeId, Span)>,
 }
 
-/// See the module.
+/// The primary of one volume: it orders the appends and replicates them to the secondaries.
 pub(crate) struct PrimaryReplica {
     placement: Placement,
     session: Session,
@@ -135,17 +136,18 @@ impl PrimaryReplica {
         );
         let needle = NewNeedle::new(key, cookie, data)?;
         let (response, outcome) = oneshot::channel();
-        yield_now().await; // as in a volume of one replica: other tasks that are ready can join the batch
+        // Yield, so that other ready tasks can add their appends to the same batch.
+        yield_now().await;
         self.put(Item::Append(Box::new(Append {
             needle,
             response,
             _budget: budget,
             parent: meridian_traces::current(),
         })));
-        outcome.await.unwrap_or_else(|_| Err(self.refusal("the node shuts down")))
+        outcome.await.unwrap_or_else(|_| Err(self.refusal("the node is shutting down")))
     }
 
-    /// The volume's new epoch is durable on this node: refuses everything that waits.
+    /// Refuses all waiting appends. Called once the volume's new epoch is durable on this node.
     pub(crate) fn fenced(self: &Arc<Self>) {
         self.put(Item::Event(Event::Fenced));
     }
@@ -198,7 +200,7 @@ impl PrimaryReplica {
             match outcome {
                 Ok(appended) => waiting.push((Append { needle, response, _budget: budget, parent }, appended)),
                 Err(refusal) => {
-                    // The writer can use a volume whose primary is on another node.
+                    // Report a full disk as `TakeAnother`, so that the writer tries a volume on another node.
                     let refusal = match refusal {
                         VolumeError::DiskFull(_) => self.refusal("the disk is nearly full"),
                         refusal => refusal.into(),
@@ -296,7 +298,7 @@ impl PrimaryReplica {
                     let verb = Verb::Notify { session, committed };
                     let sent: Result<u64, PeerError> = peers.request_from(node, &placement, verb, &[], deadline).await;
                     if let Err(error) = sent {
-                        // The next append detects the failure.
+                        // Logging is enough, because the next append detects a failed secondary.
                         tracing::debug!(volume = %placement.volume, %node, %error, "a secondary was not informed");
                     }
                 });
@@ -326,7 +328,8 @@ impl PrimaryReplica {
                     peers.found_slow(node);
                     Err(PeerError::Slow { node, after: *slow_after })
                 }
-                Err(_) => requested.await, // no other node could take its place
+                // Keep waiting, because no other node could replace the slow secondary.
+                Err(_) => requested.await,
             };
             let event = match response {
                 Ok(end) => done(end),
@@ -337,7 +340,8 @@ impl PrimaryReplica {
                     if let PeerError::Refused { refusal, .. } = &error
                         && !matches!(refusal, Refusal::WrongEpoch { .. })
                     {
-                        peers.suspect(node); // its disk or file failed; the fence of a seal does not count
+                        // The node's disk or file has failed. `WrongEpoch` only means that a seal has fenced it.
+                        peers.suspect(node);
                     }
                     Event::LinkFailed { node, reason: error.to_string() }
                 }

@@ -1,8 +1,9 @@
 //! The protocol between the replicas of a volume, pure: events in, effects out. No clock, no randomness, no I/O.
 //!
 //! The primary orders batches and sends each to every secondary at the same offset; a batch is committed when it is
-//! durable on all of them. There are no majorities: one replica that fails ends the volume, which is then sealed, and
-//! the writer switches to another volume. Any complete replica therefore has everything that was ever acknowledged.
+//! durable on all of them. There are no majorities: if one replica fails, the volume accepts no more appends and is
+//! sealed, and the writer switches to another volume. Any complete replica therefore has everything that was ever
+//! acknowledged.
 //!
 //! There are two fencing tokens. The epoch, durable on every replica, ends a volume's appends permanently
 //! (seal-keeps-acknowledged). The session, which is the boot counter of the primary's node, distinguishes the current

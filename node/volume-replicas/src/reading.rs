@@ -22,8 +22,8 @@ impl Replicas {
     /// Returns the bytes `range` of a needle's data, with their checksum verified.
     ///
     /// # Errors
-    /// `is_no_such_needle` when that is certain, also for a wrong cookie; after other errors try another datacenter, or
-    /// later.
+    /// `is_no_such_needle` is true if the needle certainly does not exist, and also for a wrong cookie. After other
+    /// errors, try another datacenter or retry later.
     pub async fn read(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ReplicaError> {
         let inner = &self.inner;
         let error = match inner.volumes.read(fid, range.clone()).await {
@@ -84,7 +84,8 @@ impl Inner {
     fn elsewhere(&self, fid: Fid, error: &VolumeError) -> Option<Placement> {
         let status = self.volumes.state(fid.volume);
         if status.as_ref().is_some_and(|status| !status.role.is_replicated()) {
-            return None; // a sole replica, or a mirror: other datacenters have the data
+            // A sole replica or a mirror has no other copy in this datacenter.
+            return None;
         }
         let useless = match error {
             VolumeError::NoSuchNeedle(_) => status.is_some_and(|status| has_all(&status)),

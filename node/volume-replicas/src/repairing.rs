@@ -22,7 +22,8 @@ impl Replicas {
         if before == 0 {
             return 0;
         }
-        let _ = volumes.recheck_damage(volume).await; // it may have been repaired before this start
+        // Check again first, because the damage may have been repaired before this process started.
+        let _ = volumes.recheck_damage(volume).await;
         let (Some(status), Some(placement)) = (volumes.state(volume), inner.peers.placement(volume)) else { return 0 };
         for part in damaged_parts(&status.damaged) {
             let is_in_part = |range: &&DamagedRange| part.contains(&range.offset);
@@ -55,7 +56,7 @@ impl Inner {
         false
     }
 
-    /// All bytes of a range. A mirror may send fewer at once.
+    /// Fetches all bytes of a range. This may take several requests, because a mirror may return only a part.
     async fn fetch(&self, source: Source, placement: &Placement, part: Range<u64>) -> Result<Bytes, String> {
         let mut bytes = BytesMut::new();
         loop {

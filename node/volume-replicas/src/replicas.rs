@@ -1,7 +1,7 @@
 //! All replicas of a datacenter's volumes: append, read and delete, on whichever node they are.
 //!
-//! It does not place volumes or decide when to seal one: control does. A volume without other replicas is written
-//! directly to its file, at no extra cost.
+//! The control group, not this module, places volumes and decides when to seal one. A volume without other replicas is
+//! written directly to its file, at no extra cost.
 //!
 //! Invariants: an append goes to the volume's primary only; an acknowledged append is durable on every replica of the
 //! datacenter.
@@ -37,10 +37,9 @@ const BODIES_KIB_MAX: usize = 256 << 10;
 /// Timeouts for calls to other replicas.
 #[derive(Debug, Clone, Copy)]
 pub struct ReplicaTimings {
-    /// A secondary that needs longer to make a batch durable ends the volume.
+    /// If a secondary needs longer than this to make a batch durable, the volume accepts no more appends.
     pub acknowledge_max: Duration,
-    /// A secondary that needs longer than this also ends the volume if another node can take its place, so that writers
-    /// do not wait for it.
+    /// A shorter limit that applies if another node can replace the slow secondary, so that writers don't wait for it.
     pub slow_after: Duration,
     /// After this time without a response to a read, a second replica is read in parallel.
     pub hedge_after: Duration,
@@ -210,8 +209,8 @@ impl Replicas {
 
     /// Starts this node's session as a volume's primary now instead of with the next append. Bytes that were in flight
     /// when the previous session ended are then committed if all replicas have them; otherwise the volume is reported
-    /// as failed. Until the session has started, the volume closes no timestamp (closed-before-watermark). Returns at
-    /// once.
+    /// as failed. Until the session has started, the volume's closed timestamp does not advance
+    /// (closed-before-watermark). Returns at once.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Volume`, and `TakeAnother` when this node is not the primary of an open volume.
@@ -314,7 +313,8 @@ impl Inner {
     ) -> Result<Appended, ReplicaError> {
         let (volume, node, deadline) = (placement.volume, placement.primary, self.config.timings.call_max);
         if node == self.config.local.node {
-            return Err(VolumeError::NoSuchVolume(volume).into()); // its file is missing
+            // This node is the primary, but the volume's file is missing.
+            return Err(VolumeError::NoSuchVolume(volume).into());
         }
         let verb = Verb::Append { key, cookie };
         match self.peers.request_from::<AppendedResponse>(node, placement, verb, &[data], deadline).await {

@@ -221,7 +221,8 @@ impl Inner {
             error if error.take_another() => Refusal::TakeAnother(error.to_string()),
             error => Refusal::Failed(error.to_string()),
         })?;
-        replicas.write_is_unknown(call.volume); // only the caller knows the outcome of the write
+        // Only the calling node learns whether a row refers to this needle, so the volume must be swept.
+        replicas.write_is_unknown(call.volume);
         json_of(&AppendedResponse { end_offset: appended.end_offset, stamp: appended.stamp.raw() })
     }
 

@@ -56,7 +56,7 @@ impl SecondaryReplica {
     pub(crate) async fn call(self: &Arc<Self>, epoch: Epoch, call: SecondaryCall) -> Result<u64, Refused> {
         let (response, outcome) = oneshot::channel();
         self.put(Item::Call { epoch, call, response });
-        outcome.await.unwrap_or_else(|_| Err(Refused::Failed("the node shuts down".to_owned())))
+        outcome.await.unwrap_or_else(|_| Err(Refused::Failed("the node is shutting down".to_owned())))
     }
 
     /// The volume's new epoch is durable here.

@@ -47,7 +47,8 @@ async fn measure(directory: &Path, needles: u64) {
         volume,
         generation: FileGeneration(0),
         epoch: Epoch(1),
-        code: "001".parse().expect("a code"), // a primary: its file accepts batches of any size
+        // This code makes the file a primary, which accepts batches of any size.
+        code: "001".parse().expect("a code"),
     };
     let open =
         || VolumeSet::open(&directory.join("volumes"), RealDisk::new(), clock.clone()).expect("open the volumes");

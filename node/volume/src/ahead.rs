@@ -2,8 +2,8 @@
 //!
 //! On ext4, a sync of a few KiB needs only two thirds of the CPU and of the time if the file system does not have to
 //! record a new length and new extents. A small batch that reaches the end of the previous zeros therefore writes new
-//! ones after itself, so that those bytes are written twice. Large batches do not: the extra writes would cost more
-//! than they save.
+//! ones after itself, so that those bytes are written twice. Large batches write no zeros, because the extra writes
+//! would cost more than they save.
 //!
 //! Invariants: the file has nothing but zeros after the last batch; code that truncates a file that will be appended to
 //! again calls `cut`. The zeros are removed at a clean stop, at a seal, and by the next start, which treats them like
@@ -47,7 +47,7 @@ impl Ahead {
     }
 }
 
-/// Whether `from..to` holds nothing but such zeros.
+/// Whether `from..to` could be preallocated space: it is at most `AHEAD_BYTES` long, and holds only zeros.
 pub(crate) fn is_ahead(file: &dyn DiskFile, from: u64, to: u64) -> Result<bool, DiskError> {
     if to - from > AHEAD_BYTES {
         return Ok(false);

@@ -85,7 +85,8 @@ impl Appender {
         let kib = u32::try_from(data.len() / 1024 + 1).expect("a needle's size was checked");
         let budget = self.budget.clone().acquire_many_owned(kib).await.map_err(|_| volume.refusal())?;
         let queue = self.queue.lock().clone().ok_or_else(|| volume.refusal())?;
-        let needle = NewNeedle::new(key, cookie, data)?; // here, so that checksums of large needles run in parallel
+        // Compute the checksums here and not on the appender thread, so that large needles are checksummed in parallel.
+        let needle = NewNeedle::new(key, cookie, data)?;
         let (response, outcome) = oneshot::channel();
         let append = Append { needle, response, _budget: budget };
         // Other tasks that are ready run first, so that their appends join the same commit.
@@ -106,7 +107,8 @@ impl Appender {
 
     fn join(&self) {
         if let Some(thread) = self.thread.lock().take() {
-            let _ = thread.join(); // a panic there has been printed, and its callers were refused
+            // Ignore a panic of the thread: it has been printed, and the waiting appends were refused.
+            let _ = thread.join();
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Assigns offsets and stamps to the needles of one group commit.
 //!
-//! It decides and encodes; the caller writes. Invariants: offsets and stamps rise together, each stamp is greater than
-//! everything that the clock has observed (closed-before-watermark); a flag marks the first needle of a commit.
+//! This module only encodes the needle headers. The caller writes them to the file. Invariants: offsets and stamps rise
+//! together, each stamp is greater than everything that the clock has observed (closed-before-watermark); a flag marks
+//! the first needle of a commit.
 
 use std::collections::HashSet;
 
@@ -35,7 +36,8 @@ impl<'a> BatchLayout<'a> {
         Self { volume, clock, size_max, offset: start, keys: HashSet::new() }
     }
 
-    /// Assigns the next needle's offset and stamp. `table` is the data's block table. May wait for the clock's bound.
+    /// Assigns the next needle's offset and stamp. `table` is the data's block table. May block while the clock makes
+    /// its upper bound durable.
     ///
     /// # Errors
     /// `Full`, `KeyUsed`, `Clock`: the other needles of the commit are not affected.

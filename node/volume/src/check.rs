@@ -1,4 +1,4 @@
-//! Reads a volume again, to find bytes that its disk has changed or lost.
+//! Scrubs a volume: reads it again, to find bytes that its disk has changed or lost.
 //!
 //! The index journal lists the needles. Each live needle is read from the device and verified. Deleted needles are
 //! skipped: their bytes may be gone (deletes-travel-first). Damaged headers, state files and journals are rewritten at
@@ -154,7 +154,8 @@ impl VolumeCheck {
     fn check_part(&mut self, size_max: u64) -> Result<Option<CheckedPart>, VolumeError> {
         let volume = Arc::clone(&self.volume);
         if volume.tail.lock().stopping {
-            return Err(VolumeError::ShuttingDown); // or its files are being deleted
+            // `stopping` is also set while the volume's files are being deleted.
+            return Err(VolumeError::ShuttingDown);
         }
         let committed = volume.committed();
         let start = self.offset;
@@ -256,7 +257,8 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
         opened => drop(opened?),
     }
     if volume.tail.lock().failed.is_some() {
-        return Ok(0); // what is in memory may be wrong
+        // Don't rewrite files from the in-memory state of a failed volume, because that state may be wrong.
+        return Ok(0);
     }
     let mut restored = 0;
     {
@@ -297,8 +299,8 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     Ok(restored)
 }
 
-/// Rewrites the deletes that a damaged journal has lost. They are known because the index no longer has their needles.
-/// Returns 1 if the journal was damaged.
+/// Rewrites the deletes that a damaged journal has lost. A lost delete shows as a needle that is in neither the index
+/// nor the delete journal. Returns 1 if the journal was damaged.
 fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
     let header = header_of(volume);
     let count = volume.deletes.count();

@@ -20,8 +20,8 @@ pub struct DeleteCount {
 }
 
 impl VolumeSet {
-    /// Deletes the needles with these keys; durable on return. `end_offset` is the greatest end of any of them: a
-    /// replica that does not know yet that they are committed refuses, because it would not find them.
+    /// Deletes the needles with these keys; durable on return. `end_offset` is the greatest end offset of these
+    /// needles. A replica whose committed length is still below it refuses, because it would not find the needles.
     ///
     /// # Errors
     /// `NoSuchVolume`; `Gap` when the replica is behind; `DiskFull`, `Failed` when the journal cannot be written.

@@ -48,7 +48,7 @@ pub(crate) struct DeleteJournal {
     path: PathBuf,
     header: FileHeader,
     waiting: Mutex<Vec<Waiting>>,
-    /// Held during I/O by the caller that writes for all.
+    /// Held during I/O by the one caller of `flush` that writes all queued deletes.
     end: Mutex<End>,
     /// The count of `end` after the last `flush`.
     written_count: AtomicU64,
@@ -66,7 +66,7 @@ pub(crate) struct DeletesPoint {
 }
 
 impl DeletesPoint {
-    /// Whether there is nothing but valid entries, so that the position of each is known.
+    /// Whether all entries before this point are valid, so that an entry's offset follows from its number.
     fn is_dense(self) -> bool {
         self.position == VOLUME_HEADER_SIZE + self.count * ENTRY_SIZE as u64
     }
@@ -152,7 +152,8 @@ impl DeleteJournal {
     pub(crate) fn read_applied(&self) -> Result<Vec<Delete>, DiskError> {
         let count = self.count() as usize;
         let mut deletes = self.read()?;
-        deletes.truncate(count); // the others are being applied
+        // Any further deletes are on disk, but not yet applied to the index.
+        deletes.truncate(count);
         Ok(deletes)
     }
 
@@ -250,7 +251,8 @@ impl DeleteJournal {
         if !deletes.is_empty() {
             outcome = self.write(&mut end, &deletes).map(|()| apply(&deletes)).map_err(Arc::new);
         }
-        self.written_count.store(end.point.count, Ordering::Release); // `restore` may have changed it too
+        // Store the count even if nothing was written, because `restore` may have changed it.
+        self.written_count.store(end.point.count, Ordering::Release);
         drop(end);
         for waiting in waiting {
             let _ = waiting.response.send(outcome.clone()); // the caller may have cancelled
@@ -397,7 +399,8 @@ mod tests {
         let disk = FaultDisk::new(SimulatedDisk::new());
         let journal = load(&disk).journal;
         delete(&journal, 1).unwrap();
-        disk.plan(Fault::Sync, ".deletes", 1); // the second sync from here would fail
+        // Allow only one more sync, so that all deletes must share it.
+        disk.plan(Fault::Sync, ".deletes", 1);
         let responses: Vec<_> = (2..50).map(|key| journal.enqueue((NeedleKey(key), 8))).collect();
         let mut applied = 0;
         journal.flush(|deletes| applied = deletes.len());

@@ -36,13 +36,14 @@ impl Volume {
         self.locate(fid.key)?.ok_or_else(|| self.missing(fid))
     }
 
-    /// `find`, if that does not wait for the device.
+    /// Like `find`, but returns `None` if the lookup would have to wait for the device.
     pub(crate) fn find_cached(&self, fid: Fid) -> Option<Result<NeedleLocation, VolumeError>> {
         let place = match self.look_up(fid.key) {
             Lookup::Found(place) => Some(place),
             Lookup::Missing => None,
             Lookup::Sorted(sorted) => match sorted.get_cached(fid.key)? {
-                None if !self.uses(&sorted) => return None, // a new file may have replaced this one
+                // The sorted index was replaced during the lookup, so the miss proves nothing.
+                None if !self.uses(&sorted) => return None,
                 place => place,
             },
         };
@@ -60,7 +61,8 @@ impl Volume {
             match sorted.get(key) {
                 Ok(Some(place)) => return Ok(Some(place)),
                 Ok(None) if self.uses(&sorted) => return Ok(None),
-                Ok(None) => {} // as above
+                // The sorted index was replaced during the lookup, so look again.
+                Ok(None) => {}
                 Err(error) => self.deletes.paused(|_| self.read_index(&sorted, &error))?,
             }
         }
@@ -95,7 +97,8 @@ impl Volume {
         let sorted = self.index.read().sorted().cloned();
         let in_file = sorted.map_or(Ok(Total::default()), |sorted| {
             sorted.delete(deletes).or_else(|error| {
-                self.read_index(&sorted, &error)?; // with these deletes
+                // The rebuilt index already reflects these deletes, because they are in the delete journal.
+                self.read_index(&sorted, &error)?;
                 Ok(Total::default())
             })
         });
@@ -106,7 +109,7 @@ impl Volume {
         let mut index = self.index.write();
         let mut tail = self.tail.lock();
         index.delete(deletes, in_file, tail.committed);
-        // A deleted needle is never repaired.
+        // Remove deleted needles from the damaged ranges, because they need no repair.
         if !tail.damaged.is_empty() {
             let deletes: HashSet<&Delete> = deletes.iter().collect();
             let is_deleted = |range: &DamagedRange| range.key.is_some_and(|key| deletes.contains(&(key, range.offset)));
@@ -118,7 +121,8 @@ impl Volume {
     fn read_index(&self, broken: &Arc<SortedIndex>, reason: &DiskError) -> Result<(), VolumeError> {
         let _journal = self.journal.lock();
         if !self.uses(broken) {
-            return Ok(()); // it was replaced meanwhile
+            // Another thread has replaced the broken index meanwhile.
+            return Ok(());
         }
         tracing::warn!(volume = %self.id(), %reason, "sorted index unreadable: reading the index journal");
         let mut index = Index::default();

@@ -39,13 +39,14 @@ const HOLES_IN_STEP_MAX: usize = 1024;
 pub struct HolePunch {
     volume: Arc<Volume>,
     holes: VecDeque<Hole>,
-    /// After a kill, gap headers that were written earlier may exist only in the page cache.
+    /// The first step always syncs, because after a kill, gap headers that were written earlier may exist only in the
+    /// page cache.
     has_synced: bool,
 }
 
 /// A part of a run that becomes a hole.
 struct Hole {
-    /// The run that starts with this hole: its header is written first.
+    /// Set only for the first hole of a run. The run's gap header is written before that hole is punched.
     run: Option<Range<u64>>,
     blocks: Range<u64>,
 }
@@ -57,7 +58,8 @@ impl HolePunch {
     /// `Disk`; `Failed` and `Unsealed` when the volume's file must not be changed.
     pub(crate) fn plan(volume: Arc<Volume>) -> Result<Self, VolumeError> {
         check_takes_holes(&volume)?;
-        let packed = volume.file.packed_through(); // a packed volume is packed again instead
+        // Skip the packed part of the volume. Its space is freed by packing it again.
+        let packed = volume.file.packed_through();
         let runs = deleted_runs(&volume)?.into_iter().filter(|run| run.start >= packed);
         let holes = runs.flat_map(holes_of).collect();
         Ok(Self { volume, holes, has_synced: false })
@@ -91,7 +93,8 @@ fn check_takes_holes(volume: &Volume) -> Result<(), VolumeError> {
         return Err(VolumeError::Failed { volume: volume.id(), reason: reason.clone() });
     }
     if tail.stopping {
-        return Err(VolumeError::ShuttingDown); // or its files are being deleted
+        // `stopping` is also set while the volume's files are being deleted.
+        return Err(VolumeError::ShuttingDown);
     }
     let takes = matches!(tail.phase, Phase::Sealed { .. }) || volume.role == ReplicaRole::Mirror;
     if takes { Ok(()) } else { Err(VolumeError::Unsealed(volume.id())) }
@@ -106,10 +109,11 @@ fn holes_of(run: Range<u64>) -> Vec<Hole> {
         .collect()
 }
 
-/// Blocks.
+/// Writes and syncs the gap headers, then punches the holes. Blocks.
 fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeError> {
     check_takes_holes(volume)?;
-    let failed = |error: DiskError| volume.not_changed(&error); // to split an extent may need a block
+    // Punching a hole can fail on a full disk, because splitting an extent may need a new block.
+    let failed = |error: DiskError| volume.not_changed(&error);
     let mut must_sync = must_sync;
     {
         let _raw = volume.raw.write();
@@ -136,7 +140,7 @@ fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeE
     Ok(())
 }
 
-/// Syncs the file, so that it may be closed while it is idle, and measures it. Blocks.
+/// Syncs the file, so that it may be closed while it is idle, and measures its holes. Blocks.
 fn finish(volume: &Volume) -> Result<(), VolumeError> {
     volume.data.sync_data().map_err(|error| volume.fail(&error))?;
     volume.measure()?;

@@ -74,7 +74,7 @@ impl Total {
     }
 }
 
-/// See the module.
+/// The index of one volume: a hash table in memory, and optionally a sorted file.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     in_memory: HashMap<u64, NeedleLocation>,
@@ -96,7 +96,7 @@ impl Index {
         self.in_memory.get(&key.0).copied()
     }
 
-    /// The index of the other needles.
+    /// The sorted file with the needles that are not in memory.
     pub(crate) fn sorted(&self) -> Option<&Arc<SortedIndex>> {
         self.sorted.as_ref()
     }
@@ -135,7 +135,7 @@ impl Index {
     }
 
     /// Deletes needles. A needle at or after `committed` has not arrived yet, and is dropped when it does. `in_file` is
-    /// the sum of those that were deleted in the sorted file.
+    /// the count and size of the needles that the caller has already deleted in the sorted file.
     pub(crate) fn delete(&mut self, deletes: &[Delete], in_file: Total, committed: u64) {
         self.total.subtract(in_file);
         for (key, offset) in deletes {
@@ -166,7 +166,8 @@ impl Index {
 
     /// Ends the volume permanently: removes the needles at and after `end`.
     pub(crate) fn end_at(&mut self, end: u64) -> Result<(), DiskError> {
-        self.early = HashSet::new(); // no needle will arrive
+        // Drop the early deletes, because no more needles will arrive.
+        self.early = HashSet::new();
         if let Some(sorted) = self.sorted.as_ref().filter(|sorted| sorted.covered().journal.through > end) {
             self.total.subtract(sorted.cut(end)?);
         }

@@ -1,5 +1,5 @@
 //! Writes the index journal of an open or sealed volume anew from its data, because the journal was damaged, or because
-//! it lists damage that is repaired.
+//! it lists damage that has since been repaired.
 //!
 //! Invariants: the old journal stays until the new one is complete and durable; appends wait only while the last bytes
 //! are read; the new journal covers what the old one did.
@@ -13,10 +13,10 @@ use crate::scan::scan_part;
 use crate::volume::Volume;
 use crate::{DamagedRange, VolumeError};
 
-/// Bytes of the data whose needles are in memory at once.
+/// The volume is scanned in parts of this size, to limit how many needles are in memory at once.
 const PART_SIZE: u64 = 64 << 20;
 
-/// Blocks: it reads the whole volume.
+/// Rebuilds the index journal. Blocks while it reads the whole volume.
 pub(crate) fn rebuild_index(volume: &Volume) -> Result<(), VolumeError> {
     let _positions = volume.forget_positions()?;
     let header = FileHeader { identity: volume.identity, code: volume.code };
@@ -29,7 +29,7 @@ pub(crate) fn rebuild_index(volume: &Volume) -> Result<(), VolumeError> {
     let covered = before.blocks.through();
     rebuild.read_through(covered.min(volume.committed()))?;
     let Rebuild { mut journal, live, damaged, .. } = rebuild;
-    // If all live needles were found, the unreadable bytes belong to deleted needles.
+    // Report damage only if live needles are missing. Otherwise the unreadable bytes belong to deleted needles.
     if live < volume.index.read().total().needles {
         for range in damaged {
             volume.note_damage(range);

@@ -53,8 +53,8 @@ pub(crate) type Entry = (NeedleKey, NeedleLocation);
 /// The key of a gap. It is never issued for a needle.
 const GAP_KEY: NeedleKey = NeedleKey(u64::MAX);
 
-/// The journal entry for a gap that was found or received. Once a gap grows, its first bytes alone no longer identify
-/// it.
+/// The journal entry for a gap that was found or received. The entry records the gap's whole range, because the gap
+/// header in the data file changes when the gap grows.
 pub(crate) fn gap_entry(gap: &Range<u64>) -> Entry {
     let units = u32::try_from((gap.end - gap.start) / ALIGNMENT).expect("a volume ends at VOLUME_SIZE_MAX");
     (GAP_KEY, NeedleLocation::new(gap.start, units))
@@ -221,7 +221,8 @@ impl IndexJournal {
         self.end.position += blocks.len() as u64;
         self.end.through = to;
         self.end.stamp = stamp;
-        self.pending = Vec::new(); // a rebuilt index had reserved room for all its needles
+        // Free the buffer instead of clearing it, because an index rebuild can make it very large.
+        self.pending = Vec::new();
         Ok(true)
     }
 

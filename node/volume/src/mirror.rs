@@ -123,13 +123,14 @@ fn write(volume: &Volume, journal: &mut Journal, bytes: &[u8], verified: &Verifi
         return Err(if error.is_no_space() { volume.undo_write() } else { volume.fail(&error) });
     }
     volume.data.sync_data().map_err(|error| volume.fail(&error))?;
-    let last = verified.last.max(journal.blocks.stamp()); // a gap has no stamp
+    // Keep the journal's last stamp if only gaps arrived, because a gap has no stamp.
+    let last = verified.last.max(journal.blocks.stamp());
     let appended = journal.blocks.append(&verified.needles, verified.end, last);
     if !appended.map_err(|error| volume.fail(&error))? {
         journal.blocks.forget();
         return Err(volume.undo_write());
     }
-    // Synced each time: a mirror's file does not mark where an acknowledged append ended, so the journal must.
+    // Sync the journal after every append. For a mirror, only the journal records where an acknowledged append ended.
     journal.blocks.sync().map_err(|error| volume.fail(&error))?;
     journal.synced_through = verified.end;
     volume.publish(&verified.needles, verified.end, last);

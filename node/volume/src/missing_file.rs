@@ -31,7 +31,8 @@ impl VolumeSet {
             let is_sealed = matches!(volume.tail.lock().phase, Phase::Sealed { .. });
             if !is_sealed && volume.role != ReplicaRole::Mirror {
                 if volume.role == ReplicaRole::Secondary && volume.tail.lock().failed.is_none() {
-                    volume.fail(&"its data file was deleted"); // so that its primary seals the volume
+                    // Fail the replica, so that the primary's next append fails and the volume gets sealed.
+                    volume.fail(&"its data file was deleted");
                 }
                 return Err(VolumeError::Unsealed(volume.id()));
             }
@@ -70,7 +71,8 @@ impl VolumeSet {
 /// Writes the committed bytes to a new file with the name of the old one.
 fn copy_data(volume: &Volume) -> Result<(), DiskError> {
     let (disk, path, committed) = (&volume.disk, &volume.files.data, volume.committed());
-    volume.data.length()?; // fails if it is not open any more
+    // This call fails early if the deleted file is no longer open.
+    volume.data.length()?;
     let draft = path.with_extension("data-new");
     disk.remove(&draft)?;
     let file = disk.create(&draft)?;
@@ -82,7 +84,8 @@ fn copy_data(volume: &Volume) -> Result<(), DiskError> {
             break; // verification will report the missing bytes
         }
         if bytes.iter().any(|byte| *byte != 0) {
-            file.write_at(&[IoSlice::new(&bytes)], offset)?; // else it stays a hole
+            // Parts with only zeros are not written, so that they stay holes.
+            file.write_at(&[IoSlice::new(&bytes)], offset)?;
         }
         offset += bytes.len() as u64;
     }

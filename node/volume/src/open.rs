@@ -1,10 +1,10 @@
 //! Creates a volume's files, and recovers them at startup.
 //!
-//! The steps of recovery, in this order: the state file identifies the volume; the index journal lists the needles up
-//! to some offset and the length that is known to be committed; the data after that offset is scanned; an end that a
-//! crash tore is truncated; then everything left is synced, because after a kill it may exist only in the page cache,
-//! and readers and mirrors may see only durable bytes (committed-bytes-only). The journals are synced last, because
-//! they only repeat what the data contains.
+//! Recovery first reads the state file, which identifies the volume. Then it reads the index journal, which lists the
+//! needles up to some offset and gives the length that is known to be committed. It scans the data after that offset,
+//! and truncates an end that a crash tore. Then it syncs the remaining data, because after a kill that data may exist
+//! only in the page cache, and readers and mirrors may see only durable bytes (committed-bytes-only). The journals are
+//! synced last, because they only repeat what the data contains.
 //!
 //! Invariants: acknowledged bytes are never truncated; everything else that fails its checksum is listed and kept.
 
@@ -184,8 +184,8 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
     if let Some(reason) = &failed {
         tracing::error!(volume = %state.volume, reason, "volume failed at its start");
     }
-    // A volume that lost acknowledged bytes closes no timestamp, because that would cover the missing needles
-    // (closed-before-watermark).
+    // If acknowledged bytes are lost, the closed timestamp stays zero. A higher value would claim that the missing
+    // needles are present (closed-before-watermark).
     let closed = if recovered.acknowledged > recovered.committed { Timestamp::ZERO } else { recovered.last };
     let volume = Volume {
         identity,
@@ -289,7 +289,7 @@ impl Recovery<'_> {
         let in_file = recovered.index.sorted().map_or(Ok(Total::default()), |it| it.delete(&deletes.deletes))?;
         let arrived = if self.sealed().is_some() { u64::MAX } else { recovered.committed };
         recovered.index.delete(&deletes.deletes, in_file, arrived);
-        // Deleted needles are never repaired.
+        // Remove deleted needles from the damaged ranges, because they need no repair.
         let is_deleted = |range: &DamagedRange| range.key.is_some_and(|key| !recovered.index.is_at(key, range.offset));
         recovered.damaged.retain(|range| !is_deleted(range));
         Ok((recovered, deletes))
@@ -364,7 +364,9 @@ impl Recovery<'_> {
         };
         if let Some(cut) = cut_at(&behind, length, evidence) {
             if is_ahead(&**self.data, cut, length)? {
-                must_sync = cut > journaled; // zeros that reappear after a power cut are truncated again
+                // Cutting off preallocated zeros needs no sync. If a power cut brings them back, the next start cuts
+                // them off again.
+                must_sync = cut > journaled;
             } else {
                 tracing::warn!(
                     volume = %self.state.volume, at = cut, bytes = length - cut, ?evidence,

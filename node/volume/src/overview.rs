@@ -21,7 +21,7 @@ pub(crate) struct Summary {
     pub(crate) role: ReplicaRole,
     pub(crate) committed: u64,
     pub(crate) is_sealed: bool,
-    /// Stays true for a while after a repair.
+    /// Whether the volume had damaged ranges when this summary was made. It may still be true after a repair.
     pub(crate) was_damaged: bool,
     pub(crate) deletes: u64,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Changes {
     counter: watch::Sender<u64>,
     /// Volumes whose summaries are out of date.
     outdated: Mutex<BTreeSet<VolumeId>>,
-    /// By id.
+    /// The summaries, sorted by volume id.
     summaries: Mutex<Vec<Summary>>,
 }
 

@@ -38,7 +38,8 @@ pub(crate) struct PackedNames {
 
 impl PackedNames {
     pub(crate) fn remove(&self, disk: &dyn Disk) -> Result<(), DiskError> {
-        self.places.iter().try_for_each(|path| disk.remove(path))?; // first: a table marks the data as complete
+        // Remove the tables first, because a table marks the packed data as complete.
+        self.places.iter().try_for_each(|path| disk.remove(path))?;
         disk.remove(&self.data)
     }
 }
@@ -49,18 +50,18 @@ pub(crate) struct Packed {
     names: PackedNames,
     identity: FileIdentity,
     data: Arc<dyn DiskFile>,
-    /// One or two copies.
+    /// The readable copies of the table of runs: one or two.
     places: Vec<SortedIndex>,
     through: u64,
     /// A repair has written bytes that are not synced yet.
     is_written: AtomicBool,
 }
 
-/// See the module.
+/// A volume file that serves reads from the packed file where there is one, and from the original file otherwise.
 #[derive(Debug)]
 pub(crate) struct VolumeFile {
     file: Arc<dyn DiskFile>,
-    /// Locked while anything is read.
+    /// Every read holds this lock, so that the packed file is not replaced during a read.
     packed: RwLock<Option<Packed>>,
     /// The number of writes.
     writes: AtomicU64,
@@ -155,7 +156,8 @@ impl Packed {
 /// Waits for the device.
 fn read_now(file: &dyn DiskFile, buffer: &mut [u8], offset: u64) -> Result<bool, DiskError> {
     if file.read_at(buffer, offset)? < buffer.len() {
-        buffer.fill(0); // bytes are lost: the needles there fail their checksums
+        // A short read means that bytes are lost. Return zeros, so that the needles there fail their checksums.
+        buffer.fill(0);
     }
     Ok(true)
 }
@@ -177,7 +179,7 @@ impl VolumeFile {
         Ok(before)
     }
 
-    /// Changes with each write.
+    /// A counter that increases with each write. Packing uses it to detect concurrent writes.
     pub(crate) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Acquire)
     }

@@ -74,7 +74,7 @@ impl Packing {
         live.retain(|run| !run.is_empty());
         let [first, second] = &volume.files.packed;
         let names = if volume.file.packed_names().as_ref() == Some(first) { second.clone() } else { first.clone() };
-        names.remove(&*volume.disk)?; // left by a crash
+        names.remove(&*volume.disk)?; // a crash may have left files with these names
         // Sync the removal. Otherwise a power cut could bring back an old table for the new file, which would then
         // count as complete.
         volume.disk.sync_directory(names.data.parent().unwrap_or(Path::new(".")))?;
@@ -93,7 +93,8 @@ impl Packing {
     pub async fn step(mut self, size_max: u64) -> Result<Option<(Self, u64)>, VolumeError> {
         blocking(move || {
             if self.volume.tail.lock().stopping {
-                return Err(VolumeError::ShuttingDown); // or its files are being deleted
+                // `stopping` is also set while the volume's files are being deleted.
+                return Err(VolumeError::ShuttingDown);
             }
             let mut copied = 0;
             while copied < size_max
@@ -139,7 +140,8 @@ impl Packing {
             // when the volume is opened again (`restore_file`), the packed file counts as soon as it has a table.
             let _appends = volume.journal.lock();
             if volume.file.writes() != self.writes {
-                return Ok(()); // the volume has bytes that are not in the packed file
+                // Give up, because the volume was written during packing and the packed file is out of date.
+                return Ok(());
             }
             let switched = self.switch();
             if !std::mem::replace(&mut self.is_done, true) {

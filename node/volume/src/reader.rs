@@ -63,7 +63,8 @@ async fn read_at(
     if range.start > range.end || range.end > place.length {
         let Range { start, end } = range;
         let checked = volume.clone();
-        blocking(move || size(&checked, fid)).await?; // only callers with the right cookie may learn the size
+        // Check the cookie first, because the error below reveals the needle's size.
+        blocking(move || size(&checked, fid)).await?;
         return Err(VolumeError::RangeOutside { start, end, size: place.length });
     }
     let read = NeedleRead { fid, place, range };

@@ -84,7 +84,8 @@ pub(crate) fn repair(volume: &Volume, offset: u64, data: &Bytes) -> Result<(), V
     let _journal = volume.journal.lock();
     volume.data.write_at(&[std::io::IoSlice::new(&bytes)], offset).map_err(|error| volume.not_changed(&error))?;
     volume.data.sync_data().map_err(|error| volume.fail(&error))?;
-    volume.data.drop_cached(offset, bytes.len() as u64); // so that the device is read
+    // Drop the cached pages, so that the check below reads from the device.
+    volume.data.drop_cached(offset, bytes.len() as u64);
     let mut seen = vec![0; bytes.len()];
     let read = volume.data.read_at(&mut seen, offset)?;
     if seen[..read] != bytes[..] {
@@ -96,8 +97,8 @@ pub(crate) fn repair(volume: &Volume, offset: u64, data: &Bytes) -> Result<(), V
     Ok(())
 }
 
-/// The bytes of a range are intact now: it is no longer listed as damaged, and the needles of a range whose contents
-/// were unknown can be read. Deleted needles stay deleted.
+/// Removes an intact range from the list of damaged ranges. Needles that the damage had hidden are added to the index.
+/// Deleted needles stay deleted.
 fn reveal(volume: &Volume, intact: Range<u64>, needles: Vec<(NeedleKey, NeedleLocation)>) {
     let unknown: Vec<DamagedRange> = volume.tail.lock().damaged.clone();
     for (key, place) in needles {
@@ -130,7 +131,8 @@ pub(crate) fn recheck(volume: &Volume) {
 /// Blocks.
 pub(crate) fn begin_filling(volume: &Volume, epoch: Epoch) -> Result<u64, VolumeError> {
     let _lifecycle = volume.lifecycle.lock();
-    let mut journal = volume.journal.lock(); // no other writer is active
+    // This lock keeps out all other writers.
+    let mut journal = volume.journal.lock();
     let (current, phase, durable) = {
         let tail = volume.tail.lock();
         (tail.epoch, tail.phase, tail.durable)

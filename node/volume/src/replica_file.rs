@@ -148,7 +148,7 @@ pub struct PlacedNeedles {
     pub outcomes: Vec<Result<Appended, VolumeError>>,
 }
 
-/// See the module.
+/// A handle for placing, writing and committing batches in the local file of one volume.
 #[derive(Clone)]
 pub struct ReplicaFile {
     volume: Arc<Volume>,
@@ -245,7 +245,8 @@ impl ReplicaFile {
         if volume.role == ReplicaRole::Secondary
             && let Err(full) = volume.check_room(batch.end - batch.offset)
         {
-            return Err(volume.fail_without_space(&full)); // as if there were no space at all
+            // Treat the disk reserve like a full disk: the replica fails for this epoch.
+            return Err(volume.fail_without_space(&full));
         }
         self.write_and_sync(batch)?;
         Ok(batch.end)

@@ -176,8 +176,8 @@ pub(crate) enum Evidence {
 /// is known to be committed; `end` is the end of that range.
 ///
 /// A group commit is one write, and is acknowledged only when all of it is durable, so a power cut may leave its last
-/// needles intact and its first ones not. Such damage is a torn commit unless a later needle marks the start of another
-/// commit, which would prove that this one was durable.
+/// needles intact and its first ones not. Such damage counts as a torn commit, unless a later needle starts another
+/// commit. That needle would prove that the damaged commit was durable.
 pub(crate) fn cut_at(scan: &Scan, end: u64, evidence: Evidence) -> Option<u64> {
     let proven = match evidence {
         Evidence::Own => scan.needles.iter().rfind(|found| found.whole && found.batch_first).map(|found| found.offset),

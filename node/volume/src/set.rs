@@ -32,14 +32,14 @@ use crate::{VolumeError, mirror, open, repair};
 /// How long a delete waits until a secondary learns what is committed. Its primary reports that within 100 ms.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// All volumes and mirrors on one node's disk.
 pub struct VolumeSet {
     directory: PathBuf,
     disk: Arc<dyn Disk>,
     clock: Arc<HybridClock>,
     size_max: u64,
     slots: RwLock<BTreeMap<VolumeId, Arc<Slot>>>,
-    /// One creation at a time.
+    /// Held while a volume is created or reopened, so that only one creation runs at a time.
     creating: Mutex<()>,
     unopened: Vec<(String, String)>,
     pub(crate) changes: Arc<Changes>,
@@ -358,10 +358,11 @@ impl VolumeSet {
     }
 
     /// Ensures that no later append to any volume of this datacenter gets a stamp up to `t` (closed-before-watermark).
-    /// A volume's `closed` reaches `t` when its needles in flight are committed; that of a failed volume only when it
-    /// is sealed.
+    /// A volume's `closed` reaches `t` when its needles in flight are committed. For a failed volume, this happens only
+    /// when it is sealed.
     pub fn close_through(&self, t: Timestamp) {
-        self.clock.observe(t); // first, so that every later stamp is above `t`
+        // Advance the clock first, so that every later stamp is above `t`.
+        self.clock.observe(t);
         let moved = self.slots.read().values().filter(|slot| slot.volume.close_through(t)).count();
         if moved > 0 {
             self.changes.wake();
@@ -430,8 +431,8 @@ impl VolumeSet {
         if !matches!(deleted, Err(VolumeError::NoSuchNeedle(_))) || volume.committed() >= durable {
             return deleted;
         }
-        // A secondary learns a little later that its last needles are committed. Without this wait they would reappear
-        // undeleted.
+        // The needle may be durable on this secondary but not yet known to be committed. Wait and retry, or the needle
+        // would become readable after its delete.
         self.await_committed(&volume, durable).await?;
         delete().await
     }

@@ -65,7 +65,7 @@ impl Covered {
         Self { journal: JournalPoint::START, deletes: DeletesPoint { position: 0, count: 0, damaged: 0 } };
 }
 
-/// See the module.
+/// An open sorted index file, with its page directory and its deletion bits in memory.
 #[derive(Debug)]
 pub(crate) struct SortedIndex {
     file: Arc<dyn DiskFile>,
@@ -75,7 +75,7 @@ pub(crate) struct SortedIndex {
     covered: Covered,
     /// The first key of each page.
     firsts: Box<[u64]>,
-    /// A bit for each needle.
+    /// One bit per needle, set if the needle was deleted after the file was written.
     deleted: Box<[AtomicU64]>,
 }
 
@@ -326,7 +326,7 @@ struct Writer {
 
 impl Writer {
     fn create(disk: &dyn Disk, path: &Path, identity: FileIdentity) -> Result<Self, DiskError> {
-        disk.remove(path)?; // left by a crash
+        disk.remove(path)?; // a crash may have left a file with this name
         let (page, waiting, firsts, total) = (Vec::new(), Vec::new(), Vec::new(), Total::default());
         let position = position_of(0);
         Ok(Self { file: disk.create(path)?, identity, page, waiting, position, synced: position, firsts, total })

@@ -32,7 +32,8 @@ impl Volume {
         self.may_sort() && self.index.read().wants_sorting(has_grown && !is_sealed)
     }
 
-    /// Whether all its needles are known, and stay where they are.
+    /// Whether the index may be sorted: the volume is sealed or a mirror, has no damage, and is neither failed nor
+    /// stopping.
     pub(crate) fn may_sort(&self) -> bool {
         let tail = self.tail.lock();
         let is_usable = tail.failed.is_none() && !tail.stopping && tail.damaged.is_empty();

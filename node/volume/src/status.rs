@@ -48,7 +48,7 @@ pub struct FenceReport {
 pub struct Appended {
     /// The needle's end in the volume file, in bytes: a copy of at least this length contains the needle.
     pub end_offset: u64,
-    /// Greater than that of every needle before it in the volume.
+    /// The needle's stamp. It is greater than the stamps of all earlier needles in the volume.
     pub stamp: Timestamp,
 }
 
@@ -79,8 +79,8 @@ pub struct VolumeStatus {
     /// Bytes of the file, including its header, that are durable and acknowledged: the limit for readers and mirrors
     /// (committed-bytes-only).
     pub committed: u64,
-    /// Everything stamped up to this is before `committed` (closed-before-watermark). For a mirror, this is the stamp
-    /// of its last needle.
+    /// The closed timestamp: every needle with a stamp up to this one lies before the offset `committed`
+    /// (closed-before-watermark). For a mirror, this is the stamp of its last needle.
     pub closed: Timestamp,
     /// The volume ends permanently at `committed`.
     pub sealed: bool,

@@ -31,7 +31,7 @@ pub struct UnknownNeedle {
 /// The needles that are left to list.
 pub struct UnknownNeedles {
     volume: Arc<Volume>,
-    /// In reverse order.
+    /// The remaining needles by descending offset, so that each step takes them from the end.
     left: Vec<(NeedleKey, NeedleLocation)>,
     end: u64,
     first_size: usize,

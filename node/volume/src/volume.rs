@@ -39,9 +39,9 @@ const DAMAGED_RANGES_MAX: usize = 65_536;
 /// recovery scans after a power cut.
 const JOURNAL_SYNC_EVERY_BYTES: u64 = 64 << 20;
 /// Disk space that needles must leave free, in bytes, so that rows, deletes, raft logs and cursors can still be written
-/// when the disk is nearly full (full-disk-keeps-metadata). Deletes return space a minute or two later, and until then
-/// the metadata store writes its log, its write buffers and merged tables. `meridian_env::DiskRoom` says what happens
-/// with less.
+/// when the disk is nearly full (full-disk-keeps-metadata). A delete frees space only a minute or two later. Until
+/// then, the metadata store needs room for its log, flushes and compactions. `meridian_env::DiskRoom` describes what
+/// happens when less space is free.
 pub const DISK_RESERVE_BYTES: u64 = 512 << 20;
 
 /// The paths of a volume's files.
@@ -88,7 +88,8 @@ pub(crate) struct Tail {
     /// Length that is durable here: above `committed` only in a replicated volume.
     pub(crate) durable: u64,
     pub(crate) closed: Timestamp,
-    /// No later append gets a stamp up to this, but a needle in flight may have one.
+    /// The timestamp that `closed` should reach. No later append gets a stamp up to it, but a needle in flight may have
+    /// one.
     pub(crate) close_wanted: Timestamp,
     /// The recorded committed length that startup found: above `committed` when acknowledged bytes are missing.
     pub(crate) acknowledged: u64,
@@ -118,7 +119,7 @@ impl Tail {
     }
 }
 
-/// See the module.
+/// The files, index and lengths of one volume that this node has opened.
 pub(crate) struct Volume {
     pub(crate) identity: FileIdentity,
     pub(crate) code: ReplicaCode,
@@ -143,7 +144,7 @@ pub(crate) struct Volume {
     pub(crate) lifecycle: Mutex<()>,
     /// Bytes of the file that are holes, as last measured.
     pub(crate) holes: AtomicU64,
-    /// Held while the bytes of deleted needles change, so that a read of raw bytes sees them before or after.
+    /// Held while the bytes of deleted needles change, so that a read of raw bytes never sees a partial change.
     pub(crate) raw: RwLock<()>,
     /// Needles in the file between `committed` and its end.
     pub(crate) pending: Mutex<Pending>,
@@ -270,8 +271,8 @@ impl Volume {
         VolumeError::Failed { volume: self.id(), reason }
     }
 
-    /// Fails a replica that found no space: other replicas may have written the same offsets. The failure is cleared in
-    /// the next epoch.
+    /// Fails a replica whose disk is full. It can't reuse the offsets of the failed write, because other replicas may
+    /// have written them. The failure is cleared in the next epoch.
     pub(crate) fn fail_without_space(&self, error: &dyn std::fmt::Display) -> VolumeError {
         {
             let mut tail = self.tail.lock();
@@ -305,8 +306,8 @@ impl Volume {
         }
     }
 
-    /// Publishes durable needles up to `to`. The journal comes first, so that it proves the commit after a kill; then
-    /// the index, so that a reader that sees the new length can read everything before it.
+    /// Publishes durable needles up to `to`. The journal is written first, so that it proves the commit after a kill.
+    /// The index is updated before the length, so that a reader that sees the new length can read everything before it.
     pub(crate) fn commit(
         &self,
         journal: &mut Journal,
@@ -452,7 +453,8 @@ impl Volume {
         if self.role.is_replicated() && length < committed {
             return Err(VolumeError::BelowCommitted { volume, committed, sealed: length });
         }
-        let mut journal = self.journal.lock(); // no other writer is active
+        // This lock keeps out all other writers.
+        let mut journal = self.journal.lock();
         self.commit_pending(&mut journal, length)?;
         self.pending.lock().clear(); // needles after the sealed length were never acknowledged
         journal.blocks.sync()?;
@@ -513,8 +515,8 @@ impl Volume {
         self.tail.lock().stopping = true;
     }
 
-    /// Records the committed length, in case the next start finds its index journal damaged, and truncates the file
-    /// there.
+    /// Records the committed length, in case the next start finds its index journal damaged. Also cuts off the
+    /// preallocated zeros.
     pub(crate) fn settle(&self) -> Result<(), DiskError> {
         let _lifecycle = self.lifecycle.lock();
         let journal = self.journal.lock();

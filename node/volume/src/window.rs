@@ -1,4 +1,4 @@
-//! Reads a file from start to end in large pieces, and returns small ones.
+//! A read-ahead buffer for sequential scans: it reads a file in large pieces, and serves small reads from memory.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use meridian_env::{DiskError, DiskFile};
 /// Minimum size of one read.
 const READ_SIZE: usize = 1 << 20;
 
-/// Minimum size of one read that bypasses the page cache. The kernel reads ahead a little after each read, and those
-/// bytes are read twice.
+/// Minimum size of one read that bypasses the page cache. It is large because the kernel reads ahead a little after
+/// each read, and those bytes are then read twice.
 const DEVICE_READ_SIZE: usize = 4 << 20;
 
 /// A file's bytes up to `end`; one range of them is in memory.

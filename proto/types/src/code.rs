@@ -37,7 +37,7 @@ impl ReplicaCode {
         self.same_rack
     }
 
-    /// The same code with another x.
+    /// The same code with a different number of copies in other datacenters.
     pub const fn with_other_datacenters(self, other_datacenters: u8) -> Self {
         Self { other_datacenters, ..self }
     }

@@ -55,7 +55,7 @@ impl Fid {
     /// Parses a fid from the volume's digits, and the key with the cookie.
     ///
     /// # Errors
-    /// As for the whole text.
+    /// The same errors as `from_str`.
     pub fn from_parts(volume: &str, rest: &str) -> Result<Self, ParseFidError> {
         if !rest.is_ascii() || rest.len() <= COOKIE_DIGITS || rest.len() > KEY_DIGITS_MAX + COOKIE_DIGITS {
             return Err(ParseFidError::Form);

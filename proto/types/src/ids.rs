@@ -175,7 +175,8 @@ pub struct Cookie(pub u32);
 
 impl fmt::Debug for Cookie {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Cookie(..)") // a capability: never log it
+        // The cookie grants access to the needle, so it must never be logged.
+        f.write_str("Cookie(..)")
     }
 }
 

@@ -4,7 +4,7 @@ use crate::{BucketId, ObjectKey, PartitionId};
 
 /// `hash(bucket id, key) mod partitions`, with the first eight bytes (little-endian) of blake3.
 ///
-/// `partitions` is the cluster's P, at least 1.
+/// `partitions` is the cluster's number of partitions, at least 1.
 pub fn partition_of(bucket: BucketId, key: &ObjectKey, partitions: u16) -> PartitionId {
     assert!(partitions > 0, "a cluster has at least one partition");
     let mut hasher = blake3::Hasher::new();
@@ -27,6 +27,7 @@ mod tests {
             counts[usize::from(partition_of(bucket, &key, 16).0)] += 1;
         }
         assert!(counts.iter().all(|count| (850..1150).contains(count)), "{counts:?}");
-        assert_eq!(partition_of(bucket, &"dir/file-1".parse().unwrap(), 16), PartitionId(11)); // golden: stored durably
+        // This value must never change, because stored rows depend on it.
+        assert_eq!(partition_of(bucket, &"dir/file-1".parse().unwrap(), 16), PartitionId(11));
     }
 }

@@ -1,4 +1,4 @@
-//! Switches for planted bugs in the shipped pure code, so that the checkers of the simulation are themselves checked
+//! Switches that plant deliberate bugs in the production code, to test that the simulation's checkers find them
 //! (docs/adr/0015). Where a rule is enforced, that line calls its [`Plant`] to decide whether to break the rule.
 //!
 //! Shipped binaries use [`Sound`], an empty type that always returns false: the compiler drops the other branch. The
@@ -10,14 +10,14 @@
 /// One bug, at one line of the shipped code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Planted {
-    /// Of two writes the one with the later wall-clock millisecond wins, and on a tie the existing one.
+    /// Of two writes, the one with the later wall-clock millisecond wins. On a tie, the existing write wins.
     WallClockWins,
     /// The clock guard returns the wall clock's reading, without a bound and without checking it
     /// (stamps-below-durable-bound).
     WallClockStamped,
     /// Stamps of other datacenters are compared, but not merged into the clock or the partition (stamps-only-rise).
     RemoteStampNotMerged,
-    /// A local mutation is applied whatever was applied before it (stamps-only-rise).
+    /// A local mutation is applied without checking that its stamp is above those applied before (stamps-only-rise).
     StampOrderNotChecked,
     /// Tombstones are dropped as soon as this datacenter's own log is closed past them (reclaim-after-all-members).
     TombstoneDroppedEarly,
@@ -78,7 +78,8 @@ pub enum Planted {
     CursorBeforeCopiedRows,
     /// A tombstone is not stored separately when its log entry is cut (trim-the-released).
     CutTombstonesForgotten,
-    /// A new datacenter starts its full copy before all members count it as having nothing (silent-member-counts-zero).
+    /// A new datacenter starts its full copy before all members have included it in their watermarks, at zero
+    /// (silent-member-counts-zero).
     CopiedBeforeCounted,
     /// A relay reports its own closed timestamp for the logs that it passes on (any-member-relays).
     RelayClosesLog,

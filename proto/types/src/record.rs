@@ -149,7 +149,8 @@ mod tests {
         let mut bytes = encode_record(RecordKind::Cursor, 1, &(7u32, "abc", 9u8));
         assert_eq!(decode_front::<(u32, &str)>(RecordKind::Cursor, 1, &bytes).unwrap(), (7, "abc"));
         assert!(matches!(decode_record::<(u32, String)>(RecordKind::Cursor, 1, &bytes), Err(RecordError::Body { .. })));
-        bytes[7] ^= 1; // after the front
+        // Corrupt a byte that `decode_front` does not decode. The checksum must still catch it.
+        bytes[7] ^= 1;
         assert!(matches!(
             decode_front::<(u32, &str)>(RecordKind::Cursor, 1, &bytes),
             Err(RecordError::Checksum { .. })

@@ -48,7 +48,7 @@ impl fmt::Display for TraceParent {
 impl FromStr for TraceParent {
     type Err = TraceParentError;
 
-    /// A later version may have further fields.
+    /// Ignores extra fields in versions after 00, because the specification allows later versions to add them.
     fn from_str(text: &str) -> Result<Self, TraceParentError> {
         let (known, rest) = text.split_at_checked(LENGTH).ok_or(TraceParentError)?;
         let is_whole = rest.is_empty() || rest.starts_with('-') && !known.starts_with("00");
@@ -63,7 +63,7 @@ impl FromStr for TraceParent {
     }
 }
 
-/// Lower-case hex digits.
+/// Decodes exactly `N` bytes from lower-case hex digits.
 fn digits<const N: usize>(text: &str) -> Result<[u8; N], TraceParentError> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Ok(byte - b'0'),
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn only_valid_texts_are_taken() {
         let later = format!("01{}-extra", &TEXT[2..]);
-        assert!(later.parse::<TraceParent>().is_ok(), "a later version");
+        assert!(later.parse::<TraceParent>().is_ok(), "extra fields of a later version must be accepted");
         for wrong in [
             String::new(),
             TEXT[..54].to_owned(),

@@ -111,7 +111,7 @@ type Names = BTreeMap<Peer, String>;
 
 #[derive(Debug)]
 struct Known {
-    /// How often the names were set.
+    /// Incremented each time the list of members is replaced.
     version: u64,
     members: Arc<Names>,
     /// Names of removed nodes, and of the nodes of forgotten datacenters. These nodes get an error that states the
@@ -253,8 +253,8 @@ impl LocalNode {
         Ok(Peer { datacenter, node: NodeId(caller.node) })
     }
 
-    /// Like `check`, for requests that only a node of the same datacenter may make, and only to the node named `to`: a
-    /// wiped node returns under a new id, perhaps at the old address.
+    /// Like `check`, for requests that only a node of the same datacenter may make. Also checks that `to` is this node,
+    /// because a wiped node returns under a new id, perhaps at its old address.
     ///
     /// # Errors
     /// Those of `check`, `OtherDatacenter`, `OtherNode`.

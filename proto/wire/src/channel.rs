@@ -29,7 +29,8 @@ pub struct LinkTimings {
     pub keep_alive_interval: Duration,
     /// The connection is closed when a ping gets no response for this long.
     pub keep_alive_timeout: Duration,
-    /// The limit for every call, whatever its deadline, including parts of copies and long polls.
+    /// The upper limit for the duration of any call, whatever its own deadline. It also applies to state transfers and
+    /// long polls.
     pub call_timeout_max: Duration,
 }
 
@@ -45,7 +46,7 @@ impl Default for LinkTimings {
     }
 }
 
-/// Why a channel can't be set up. An unreachable peer is not such a reason: that is an error of a call.
+/// Why a channel can't be set up. Channels connect lazily, so an unreachable peer fails a later call and not the setup.
 #[derive(Debug, thiserror::Error)]
 pub enum ChannelError {
     #[error("{address:?} is not HOST:PORT: {source}")]

@@ -8,7 +8,7 @@ use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
-/// Encodes `T`, decodes `U`. Named in build.rs.
+/// Encodes `T`, decodes `U`. build.rs selects this codec for all generated services.
 #[derive(Debug)]
 pub struct CheckedCodec<T, U>(PhantomData<(T, U)>);
 

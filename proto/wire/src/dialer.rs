@@ -36,7 +36,7 @@ type Connecting = Pin<Box<dyn Future<Output = io::Result<BoxedPipe>> + Send>>;
 pub struct Dialer(Option<Arc<dyn Fn(String) -> Connecting + Send + Sync>>);
 
 impl Dialer {
-    /// `connect` gets `HOST:PORT`.
+    /// A dialer that makes its connections by calling `connect` with `HOST:PORT`.
     pub fn by<F>(connect: impl Fn(String) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = io::Result<BoxedPipe>> + Send + 'static,
@@ -120,7 +120,8 @@ impl Listener for TcpListener {
 
     async fn accept(&self) -> io::Result<TcpStream> {
         let (stream, _) = TcpListener::accept(self).await?;
-        let _ = stream.set_nodelay(true); // a failure only makes the link slower
+        // Ignore a failure, because the connection also works without TCP_NODELAY, only slower.
+        let _ = stream.set_nodelay(true);
         Ok(stream)
     }
 }

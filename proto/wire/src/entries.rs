@@ -14,7 +14,8 @@ use crate::replication::{EntryBlock, EntryEncoding, PartitionBatch};
 
 /// Smaller blocks are sent uncompressed: the frame's overhead and the CPU time cost more than they save.
 const COMPRESS_SIZE_MIN: usize = 512;
-/// zstd level 1: about 500 MB/s per core. The metadata lane is mostly text and ids.
+/// zstd level 1: about 500 MB/s per core. A fast level is enough, because log entries are mostly text and ids, which
+/// compress well.
 const COMPRESS_LEVEL: i32 = 1;
 
 /// Why a block of entries is refused. The batch that carries it is not applied.
@@ -34,7 +35,7 @@ pub enum EntriesError {
     Decode(#[from] prost::DecodeError),
 }
 
-/// A packed block with the values that are sent separately.
+/// An encoded block of entries, with the encoding, count and size that are sent alongside it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PackedEntries {
     pub encoding: EntryEncoding,
@@ -173,8 +174,8 @@ mod tests {
             prop_assert_eq!(unpack_entries(&batch(entries.clone(), zstd)).unwrap(), entries);
         }
 
-        /// The entries' own records have checksums. Here a damaged block must give an error or other entries, and no
-        /// panic.
+        /// A damaged block must not cause a panic. It may decode to wrong entries, because each entry has its own
+        /// checksum, which is verified later.
         #[test]
         fn damaged_blocks_never_panic(at in any::<Index>(), flip in 1u8.., cut in any::<Index>()) {
             let good = batch(compressible(), true);

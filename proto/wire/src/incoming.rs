@@ -33,7 +33,7 @@ pub fn incoming_limited(listener: TcpListener, connections_max: usize) -> Incomi
     Incoming { listener, places: Arc::new(Semaphore::new(connections_max)), pause: None }
 }
 
-/// See the module. The stream never ends.
+/// An endless stream of accepted connections, with a limit on how many are open at once.
 #[derive(Debug)]
 pub struct Incoming {
     listener: TcpListener,
@@ -53,10 +53,12 @@ impl Stream for Incoming {
             match std::task::ready!(self.listener.poll_accept(context)) {
                 Ok((stream, _)) => {
                     if let Ok(place) = Arc::clone(&self.places).try_acquire_owned() {
-                        let _ = stream.set_nodelay(true); // a failure only makes the link slower
+                        // Ignore a failure, because the connection also works without TCP_NODELAY.
+                        let _ = stream.set_nodelay(true);
                         return Poll::Ready(Some(Ok(Connection { stream, _place: place })));
                     }
-                    drop(stream); // the peer sees a closed connection and retries later
+                    // The limit is reached, so close the connection. The peer retries later.
+                    drop(stream);
                 }
                 Err(_) => self.pause = Some(Box::pin(tokio::time::sleep(ACCEPT_PAUSE))),
             }

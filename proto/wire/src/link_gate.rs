@@ -68,7 +68,8 @@ impl LinkGate {
         let mut state = self.0.closed_for.subscribe();
         match state.wait_for(Option::is_some).await.map(|state| *state) {
             Ok(Some(own)) => own,
-            Ok(None) | Err(_) => std::future::pending().await, // `self` holds the sender
+            // This arm is never reached, because `self` keeps the sender alive.
+            Ok(None) | Err(_) => std::future::pending().await,
         }
     }
 
@@ -99,8 +100,7 @@ impl Members {
         GatedStream { stream, gate: self.gate().clone(), cut: Some(Box::pin(cut)) }
     }
 
-    /// Returns when the links to other datacenters are closed, if the certificate belongs to a node of another
-    /// datacenter.
+    /// Completes when the gate closes. Never completes if the certificate belongs to a node of this datacenter.
     async fn cut_off(&self, certificate: Option<CertificateDer<'static>>) {
         let own = self.gate().clone().closed().await;
         if certificate.is_some_and(|certificate| self.is_of(&certificate, own)) {
@@ -143,7 +143,8 @@ impl<S> GatedStream<S> {
         }
         let outcome = operation(&mut self.stream, context);
         if outcome.is_pending() {
-            self.check(context)?; // so that closing the gate wakes the task
+            // Poll `cut` before waiting, so that closing the gate wakes this task.
+            self.check(context)?;
         }
         outcome
     }

@@ -24,7 +24,7 @@ where
     Secured { incoming: Box::pin(incoming), identity: identity.clone(), handshakes: JoinSet::new() }
 }
 
-/// See the module.
+/// A stream of connections whose mutual TLS handshake has succeeded.
 pub struct Secured<S, IO> {
     incoming: Pin<Box<S>>,
     identity: Identity,
@@ -43,7 +43,8 @@ where
         loop {
             match self.handshakes.poll_join_next(context) {
                 Poll::Ready(Some(Ok(Some(stream)))) => return Poll::Ready(Some(Ok(stream))),
-                Poll::Ready(Some(_)) => continue, // the peer sees a closed connection, and knows why
+                // A handshake failed or timed out. Drop that connection and keep serving.
+                Poll::Ready(Some(_)) => continue,
                 Poll::Ready(None) | Poll::Pending => {}
             }
             match ready!(self.incoming.as_mut().poll_next(context)) {

@@ -66,7 +66,7 @@ pub fn server_name(node: &NodeName, datacenter: &DatacenterName) -> String {
 
 /// Makes aws-lc-rs the process's provider; call it first in `main`. Calling it again is harmless.
 pub fn install_provider() {
-    // An error means that one is already installed, by an earlier call.
+    // Ignore the error, which only means that an earlier call has installed a provider.
     let _ = aws_lc_rs::default_provider().install_default();
 }
 
@@ -147,7 +147,7 @@ impl Identity {
     pub fn check_name(&self, server_name: &str) -> Result<(), IdentityError> {
         let Loaded { ca_pem, certificate_pem, .. } = &*self.loaded();
         let chain = chain(certificate_pem)?;
-        let name = ServerName::try_from(server_name).map_err(|_| rustls::Error::General("no server name".into()))?;
+        let name = ServerName::try_from(server_name).map_err(|_| rustls::Error::General("bad server name".into()))?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(authority(ca_pem)?), provider()).build()?;
         verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now())?;
         Ok(())
@@ -172,8 +172,8 @@ impl Identity {
         self.loaded().key_pem.clone()
     }
 
-    /// For the bulk port: TLS 1.3, HTTP/1.1, and certificates of members only. The acceptor bounds the handshake itself
-    /// (`HANDSHAKE_TIMEOUT`).
+    /// For the bulk port: TLS 1.3, HTTP/1.1, and certificates of members only. The caller must limit the duration of
+    /// the handshake to `HANDSHAKE_TIMEOUT`.
     ///
     /// # Errors
     /// Those of `from_pem`.

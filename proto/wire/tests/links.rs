@@ -65,7 +65,7 @@ async fn certificates_of_non_members_are_refused_by_every_service() {
     for name in ["localhost", "n9.dc-a.meridian"] {
         let refused = exchange(&client(&served, &authority.node(name), NAME), message(b"append")).await.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
-        // The message is not even read.
+        // An undecodable message gets the same status, because the certificate is checked before the message is read.
         assert_eq!(send_raw(&served, &authority.node(name), Bytes::from_static(&[0xff])).await.code(), refused.code());
     }
     assert_eq!(served.calls.load(Ordering::Relaxed), 0);

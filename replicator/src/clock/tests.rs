@@ -7,7 +7,7 @@ use super::*;
 const SKEW_MS: u64 = 500;
 const CONFIG: ClockConfig = ClockConfig { skew_ms_max: SKEW_MS };
 
-/// `ms` after 2025, when all tests begin.
+/// The wall clock `ms` milliseconds after 2025-01-01, the start time of all tests.
 fn wall(ms: u64) -> Timestamp {
     Timestamp::from_unix_ms(1_735_689_600_000 + ms)
 }
@@ -57,7 +57,8 @@ fn no_stamp_is_issued_before_a_bound_is_durable() {
     guard.bound_persisted(bound);
     assert_eq!(guard.next(wall(0)), Ok(wall(0)));
     assert_eq!(guard.next(wall(250)), Ok(wall(250)));
-    let last_within = guard.next(wall(250)); // the previous stamp was equal to the bound
+    // The previous stamp has reached the bound, so this one must wait for a new bound.
+    let last_within = guard.next(wall(250));
     assert_eq!(last_within, Err(ClockError::WaitForBound { bound: wall(251), wait_ms: 0 }));
 }
 
@@ -248,7 +249,7 @@ fn a_majority_of_peers_decides_whether_the_wall_clock_is_valid() {
 #[test]
 fn in_a_datacenter_of_two_the_faster_clock_stops() {
     let mut guard = ClockGuard::new(CONFIG, None);
-    assert_eq!(guard.check_peers(&[], &[-700]), Ok(()), "another datacenter holds the stream instead");
+    assert_eq!(guard.check_peers(&[], &[-700]), Ok(()), "one peer in another datacenter must not stop it");
     assert_eq!(guard.check_peers(&[700], &[]), Ok(()), "the slower clock must not stop");
     let verdict = ClockError::PeersDisagree { disagreeing: 1, peers: 1, by_ms: -700 };
     assert_eq!(guard.check_peers(&[-700], &[]), Err(verdict));

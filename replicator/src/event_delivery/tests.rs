@@ -11,7 +11,7 @@ fn at(sequence: u64) -> OriginCursor {
     OriginCursor { incarnation: Incarnation(0), sequence: Sequence(sequence) }
 }
 
-/// Nothing was removed, so `after` does not matter.
+/// The result of a read that missed no entries. `after` is only used if entries were missed, so it is left at zero.
 fn read(through: u64, events: usize) -> DeliveryEvent {
     DeliveryEvent::Read { after: at(0), through: at(through), events, missed: 0 }
 }
@@ -35,7 +35,7 @@ fn the_cursor_moves_when_events_are_accepted() {
     assert_eq!((progress.through, progress.accepted), (at(9), 2));
     let next = DeliveryEffect::Read { after: at(9), events_max: EVENTS_IN_REQUEST_MAX };
     assert_eq!(delivery.step(6, DeliveryEvent::Committed), next);
-    // The end of the log: it waits for entries.
+    // At the end of the log, the delivery waits for new entries.
     assert!(matches!(delivery.step(7, read(9, 0)), DeliveryEffect::Wait { for_entries: true, .. }));
 }
 

@@ -137,7 +137,7 @@ fn pending_batches_are_bounded_in_bytes() {
 fn responses_to_proposals_may_arrive_out_of_order() {
     let mut stream = applying(0, 3);
     step(&mut stream, 1, Event::Pulled(batch(3, 5)));
-    assert_eq!(step(&mut stream, 2, applied(1, 5)), [Effect::Report(StreamState::Pulling)], "it covers the first");
+    assert_eq!(step(&mut stream, 2, applied(1, 5)), [Effect::Report(StreamState::Pulling)], "must cover batch 0");
     assert_eq!(step(&mut stream, 3, applied(0, 3)), []);
     assert_eq!(stream.cursor(), Some(&cursor(5)));
 }
@@ -151,12 +151,12 @@ fn after_a_rejected_batch_the_stream_returns_to_the_committed_cursor() {
     let effects = step(&mut stream, 3, Event::Rejected { number: 1, reason: "unknown version".into() });
     assert_eq!(effects[0], Effect::Retry { after_ms: HELD_RETRY_MS });
     assert_eq!((stream.cursor(), stream.pulling()), (Some(&cursor(3)), None));
-    // The batch after it was ignored; the response to the earlier pull arrives late.
+    // `apply` ignores the batch after the rejected one. Then the response to the earlier pull arrives late.
     assert_eq!(step(&mut stream, 4, applied(2, 3)), []);
     assert_eq!(step(&mut stream, 5, Event::Pulled(batch(6, 7))), []);
     let until = 3 + HELD_RETRY_MS;
     assert_eq!(step(&mut stream, until, Event::Tick), [pull(3)]);
-    assert_eq!(step(&mut stream, until, Event::Pulled(batch(3, 5))), [propose(3, 3, 5)], "held: one at a time");
+    assert_eq!(step(&mut stream, until, Event::Pulled(batch(3, 5))), [propose(3, 3, 5)], "must not pull ahead");
     let effects = step(&mut stream, until, applied(3, 5));
     assert_eq!(effects, [pull(5), Effect::Report(StreamState::Pulling)]);
 }
@@ -167,7 +167,7 @@ fn a_failed_proposal_that_was_applied_is_not_pulled_again() {
     step(&mut stream, 1, Event::Pulled(batch(3, 5)));
     let effects = step(&mut stream, 2, Event::ApplyFailed { number: 0, reason: "its outcome is unknown".into() });
     assert_eq!(effects[0], Effect::Retry { after_ms: BACKOFF_MS_MIN });
-    assert_eq!(step(&mut stream, 3, applied(1, 5)), [], "so the first was applied as well");
+    assert_eq!(step(&mut stream, 3, applied(1, 5)), [], "a late result must cause no effect while the stream waits");
     assert_eq!(step(&mut stream, 2 + BACKOFF_MS_MIN, Event::Tick), [pull(5)]);
 }
 
@@ -224,7 +224,7 @@ fn lost_leadership_stops_the_stream_until_it_is_restarted() {
     let mut stream = applying(3, 5);
     assert_eq!(step(&mut stream, 1, Event::LeadershipLost), [Effect::Report(StreamState::Stopped)]);
     assert_eq!(stream.cursor(), None);
-    assert_eq!(step(&mut stream, 2, applied(0, 5)), [], "the late reply");
+    assert_eq!(step(&mut stream, 2, applied(0, 5)), [], "a late response must be ignored");
     let effects = step(&mut stream, 3, Event::Started { cursor: cursor(4) });
     assert_eq!(effects[0], pull(4));
     let late = Event::Rejected { number: 0, reason: "of another life".into() };
@@ -246,7 +246,7 @@ fn failed_pulls_are_retried_with_exponential_backoff() {
         assert_eq!(effects[1..], [Effect::Report(shown)]);
         waits.push(after_ms);
         now_ms += after_ms;
-        assert_eq!(step(&mut stream, now_ms, Event::Tick), [pull(3)], "the failure stays shown meanwhile");
+        assert_eq!(step(&mut stream, now_ms, Event::Tick), [pull(3)], "a retry must not clear the shown failure");
     }
     assert_eq!(waits, [100, 200, 400, 800, 1600, 2000, 2000, 2000]);
     let effects = step(&mut stream, now_ms, Event::Pulled(batch(3, 3)));
@@ -342,7 +342,7 @@ fn a_damaged_entry_and_another_history_hold_the_stream() {
         assert!(matches!(stream.state(), StreamState::Held { reason: HoldReason::BadEntry(_), .. }), "{stream:?}");
         step(&mut stream, HELD_RETRY_MS, Event::Tick);
         let effects = step(&mut stream, HELD_RETRY_MS, Event::Pulled(batch(3, 5)));
-        assert_eq!(effects, [propose(0, 3, 5)], "healed at the source");
+        assert_eq!(effects, [propose(0, 3, 5)], "a valid batch must be proposed on the retry");
     }
 }
 
@@ -450,7 +450,8 @@ proptest! {
             };
             let effects = step(&mut stream, now_ms, event);
             if effects.iter().any(|effect| matches!(effect, Effect::Retry { .. })) {
-                under_way.retain(|effect| !matches!(effect, Effect::Pull { .. })); // its response is discarded
+                // The stream has fallen back, so the shell discards the pull in flight.
+                under_way.retain(|effect| !matches!(effect, Effect::Pull { .. }));
             }
             under_way.extend(effects);
         }

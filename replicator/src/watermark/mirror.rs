@@ -43,7 +43,8 @@ struct Checkpoint {
 impl MirrorProgress {
     pub(super) fn report(&mut self, report: &VolumeReport) {
         if report.generation < self.generation {
-            return; // from before a compaction
+            // Ignore a late report about the file that a compaction has replaced.
+            return;
         }
         self.enter(report.generation);
         if self.mirrored_here == Some(false) && report.mirrored_here {
@@ -59,7 +60,8 @@ impl MirrorProgress {
             self.committed = report.committed;
             self.checkpoints.retain(|checkpoint| checkpoint.committed <= report.committed);
         } else {
-            self.committed = self.committed.max(report.committed); // a failed replica may report less
+            // Never lower the length, although a failed replica may report a smaller one.
+            self.committed = self.committed.max(report.committed);
         }
         let closed = if report.sealed { Timestamp::MAX } else { report.closed };
         self.add(Checkpoint { committed: self.committed, closed });
@@ -158,7 +160,8 @@ impl MirrorProgress {
             return;
         }
         if self.checkpoints.back().is_some_and(|back| back.committed == checkpoint.committed) {
-            self.checkpoints.pop_back(); // the same length with a later closed timestamp
+            // The new checkpoint supersedes this one: same length, later closed timestamp.
+            self.checkpoints.pop_back();
         }
         if self.checkpoints.len() == CHECKPOINTS_MAX {
             let mut is_kept = false;
@@ -179,8 +182,8 @@ impl MirrorProgress {
         }
     }
 
-    /// Bytes that had been counted may be missing again: a range parked by a scrub, a mirror fetched anew. Their stamps
-    /// are unknown, so the watermark does not move until they are back.
+    /// Bytes that had been counted can go missing again, for example when a scrub parks a range or a mirror is fetched
+    /// anew. The stamps of these bytes are unknown, so the watermark does not move until they are back.
     fn freeze_or_thaw(&mut self, watermark: Timestamp) {
         if self.complete() >= self.settled {
             self.frozen_at = None;

@@ -88,7 +88,7 @@ fn a_mirror_of_a_growing_volume_advances_the_watermark_with_each_report() {
     watermark.report(&report(1_000_000, &[open(1, 200, 20)]));
     watermark.report(&report(1_000_000, &[open(1, 300, 30)]));
     watermark.have(volume(1), GENERATION, 250);
-    assert_eq!(watermark.value(), at(20), "the last report's bytes are not all here, the one before is complete");
+    assert_eq!(watermark.value(), at(20), "must stop at the last report whose bytes are all here");
     watermark.report(&report(1_000_000, &[open(1, 300, 40)]));
     watermark.have(volume(1), GENERATION, 300);
     assert_eq!(watermark.value(), at(40));
@@ -166,7 +166,7 @@ fn new_mirrors_count_from_zero() {
 fn after_a_mirror_moves_here_the_watermark_restarts_at_its_committed_value() {
     let elsewhere = VolumeReport { mirrored_here: false, ..open(1, 100, 10) };
     let mut watermark = bounded_by(&[elsewhere, open(2, 0, 70)]);
-    assert_eq!(watermark.value(), at(70), "volume 1 is another node's");
+    assert_eq!(watermark.value(), at(70), "a volume that another node mirrors must not count");
     let moved = report(1_000_000, &[open(1, 100, 50), open(2, 0, 80)]);
     assert!(watermark.begins_mirrors(&moved));
     watermark.restart(at(40));
@@ -202,7 +202,7 @@ fn parked_ranges_limit_the_watermark_until_they_are_resolved() {
     watermark.report(&report(1_000_000, &[open(1, 100, 20)]));
     watermark.park(volume(1), GENERATION, 40..56);
     watermark.have(volume(1), GENERATION, 100);
-    assert_eq!(watermark.value(), at(10), "up to the hole it is complete");
+    assert_eq!(watermark.value(), at(10), "must stop at the last report before the parked range");
     assert_eq!(watermark.held_by(), WatermarkHold::Volume(volume(1)));
     assert_eq!(watermark.pending_bytes(), 16);
     watermark.unpark(volume(1), GENERATION, 40..48);
@@ -252,7 +252,7 @@ fn parked_ranges_merge_and_split() {
     watermark.unpark(volume(1), GENERATION, 15..20);
     assert_eq!(parked(&watermark), [(10, 15), (20, 40)]);
     watermark.unpark(volume(1), FileGeneration(3), 0..100);
-    assert_eq!(parked(&watermark), [(10, 15), (20, 40)], "offsets of another generation");
+    assert_eq!(parked(&watermark), [(10, 15), (20, 40)], "another generation must not unpark anything");
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn offsets_of_an_older_file_generation_are_ignored() {
     watermark.have(volume(1), GENERATION, 100);
     watermark.report(&report(1_000_000, std::slice::from_ref(&compacted)));
     watermark.have(volume(1), GENERATION, 100);
-    watermark.report(&report(1_000_000, &[open(1, 100, 40)])); // a late report from before
+    watermark.report(&report(1_000_000, &[open(1, 100, 40)])); // a late report about the old generation
     assert_eq!((watermark.value(), watermark.held_by()), (at(10), WatermarkHold::Volume(volume(1))));
     watermark.have(volume(1), FileGeneration(1), 60);
     assert_eq!(watermark.value(), at(30));
@@ -273,7 +273,7 @@ fn decreased_committed_lengths_are_ignored() {
     let mut watermark = bounded_by(&[open(1, 100, 10)]);
     watermark.have(volume(1), GENERATION, 80);
     watermark.report(&report(1_000_000, &[open(1, 80, 20)]));
-    assert_eq!(watermark.value(), at(0), "100 bytes were acknowledged once");
+    assert_eq!(watermark.value(), at(0), "must wait for the 100 bytes that were reported first");
     assert_eq!(watermark.pending_bytes(), 20);
 }
 

@@ -1,4 +1,4 @@
-//! `aws-chunked` bodies. The input is a body as a client sends it.
+//! Fuzz check for the decoder of `aws-chunked` bodies. The input is a body as a client sends it.
 
 use std::collections::VecDeque;
 
@@ -14,12 +14,12 @@ const DATE: &str = "20150830T123600Z";
 /// The signature of the request's head. The signature of the first chunk is chained to it.
 const HEAD_SIGNATURE: &str = "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9";
 
-/// Checks that splitting a body does not change the result, and that a signed body is accepted. A body that was not
-/// signed, or was changed after signing, must not pass.
+/// Checks that the decoder gives the same result when the body arrives in pieces, and that it accepts a correctly
+/// signed body. The decoder must reject a body that was not signed, or whose data was changed after signing.
 pub fn check(input: &[u8]) {
     let step = 1 + input.len() % 7;
     let decoded = decode(None, input, input.len());
-    assert_eq!(decoded, decode(None, input, step), "in pieces of {step}");
+    assert_eq!(decoded, decode(None, input, step), "the result differs for pieces of {step} bytes");
     assert!(decode(Some(verifier()), input, step).is_err(), "a body without valid signatures was accepted");
 
     let Ok((data, trailers)) = decoded else { return };
@@ -52,9 +52,9 @@ fn verifier() -> ChunkVerifier {
     let authorization =
         format!("{ALGORITHM} Credential=AK/{DAY}/dc-a/s3/aws4_request, SignedHeaders=host, Signature={HEAD_SIGNATURE}");
     let request = Request::put("/").header("authorization", authorization).header("x-amz-date", DATE);
-    let request = request.header("x-amz-content-sha256", "UNSIGNED-PAYLOAD").body(()).expect("our own head");
+    let request = request.header("x-amz-content-sha256", "UNSIGNED-PAYLOAD").body(()).expect("the request is valid");
     let (head, ()) = request.into_parts();
-    let claim = Claim::parse(&head).expect("our own head");
+    let claim = Claim::parse(&head).expect("the authorization header is valid");
     Verifier::new("s3").chunks(&claim, &SecretKey::new(SECRET))
 }
 
@@ -80,7 +80,8 @@ fn encode(data: &[u8], trailers: &Trailers, size: usize) -> Vec<u8> {
     if !trailers.is_empty() {
         let text: String = trailers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
         let signature = sign("AWS4-HMAC-SHA256-TRAILER", &PayloadHash::of(text.as_bytes()).to_string());
-        // The signature comes first, because the input may have a trailer of the same name and the first one counts.
+        // Put the signature before the other trailers. The input may contain a trailer with the same name, and the
+        // decoder uses the first one.
         body.extend_from_slice(format!("x-amz-trailer-signature:{signature}\r\n").as_bytes());
         body.extend_from_slice(text.replace('\n', "\r\n").as_bytes());
     }

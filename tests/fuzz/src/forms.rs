@@ -1,5 +1,5 @@
-//! Browser forms. The input is a form with the boundary `b`; its field `policy` holds the policy's JSON, which is
-//! encoded here.
+//! Fuzz check for browser uploads (POST forms). The input is a multipart form with the boundary `b`. Its field `policy`
+//! holds the policy as plain JSON, and the check encodes it as base64.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -16,7 +16,7 @@ const NOW_UNIX_MS: u64 = 1_440_938_160_000; // 20150830T123600Z
 pub fn check(input: &[u8]) {
     let step = 1 + input.len() % 7;
     let form = read(input, input.len());
-    assert_eq!(form, read(input, step), "in pieces of {step}");
+    assert_eq!(form, read(input, step), "the result differs for pieces of {step} bytes");
 
     let Some(FormParts { mut fields, .. }) = form else { return };
     let Some((_, policy)) = fields.iter().find(|(name, _)| name == "policy") else { return };
@@ -24,7 +24,8 @@ pub fn check(input: &[u8]) {
     let Ok(policy) = PostPolicy::parse(&BASE64.encode(policy)) else { return };
     if policy.check(&fields, BUCKET, NOW_UNIX_MS).is_ok() {
         assert!(policy.check(&fields, BUCKET, u64::MAX).is_err(), "an expired policy allows a form");
-        fields.push(("x".repeat(input.len()), String::new())); // too long to be in the policy
+        // This field name is as long as the whole input, so the policy can't have a condition for it.
+        fields.push(("x".repeat(input.len()), String::new()));
         assert!(policy.check(&fields, BUCKET, NOW_UNIX_MS).is_err(), "a field without a condition was accepted");
     }
 }

@@ -1,6 +1,6 @@
-//! Properties that must hold for any input of a client, one function for each fuzz target. `tests/tests/fuzz_seeds.rs`
-//! runs the same functions on the seeds, so an input that crashed the fuzzer becomes a test when it is added to
-//! `seeds/`.
+//! Properties that must hold for any input of a client, with one check function per fuzz target.
+//! `tests/tests/fuzz_seeds.rs` runs the same functions on the files in `seeds/`. To turn a crash that the fuzzer found
+//! into a regression test, add its input there.
 //!
 //! Invariants: a check depends only on its input, and panics if a property does not hold.
 

@@ -1,5 +1,5 @@
-//! Policies of buckets, users and roles. The first three lines of the input are an action, a resource, and the value of
-//! all condition keys. The rest is a policy document.
+//! Fuzz check for the policies of buckets, users and roles. The first three lines of the input are an action, a
+//! resource, and one value that is used for every condition key. The rest is a policy document.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub fn check(input: &[u8]) {
     if let Ok(policy) = Policy::parse(document, DocumentKind::Identity) {
         let user =
             |policy| UserCaller { account: OWNER.to_owned(), policies: vec![Arc::new(policy)], ..account("ann") };
-        let open = Policy::parse(OPEN, DocumentKind::Bucket(BUCKET)).expect("it is valid");
+        let open = Policy::parse(OPEN, DocumentKind::Bucket(BUCKET)).expect("OPEN is a valid policy");
         decide(Caller::User(&user(policy)), question, target(&open));
         let nothing = json!({ "Effect": "Deny", "Action": "*", "Resource": "*" });
         let denied = user(with_statement(document, nothing, DocumentKind::Identity));
@@ -69,7 +69,7 @@ fn target(policy: &Policy) -> Target<'_> {
 
 /// A valid document with one more statement.
 fn with_statement(document: &str, statement: Value, kind: DocumentKind<'_>) -> Policy {
-    let mut document: Value = serde_json::from_str(document).expect("it has been parsed");
+    let mut document: Value = serde_json::from_str(document).expect("the caller parsed this document");
     let statements = match document["Statement"].take() {
         Value::Array(all) => [all, vec![statement]].concat(),
         one => vec![one, statement],

@@ -1,5 +1,5 @@
-//! Signature Version 4. The input is the head of a request (`METHOD URI` and a line `name: value` for each header), an
-//! empty line and the body.
+//! Fuzz check for Signature Version 4. The input is a request: a line `METHOD URI`, a line `name: value` for each
+//! header, an empty line, and the body.
 
 use http::header::{AUTHORIZATION, HOST};
 use http::request::Parts;
@@ -44,7 +44,8 @@ fn check_changes(signed: &Parts, service: &str, body: &PayloadHash) {
         refused(&format!("a second {name}"), &|parts| {
             parts.headers.append(name, other.clone());
         });
-        // Without the header, the host is taken from the URI, where it may be the same.
+        // Keep the Host header. Without it, the verifier takes the host from the URI, so the signature could still be
+        // valid.
         refused(&format!("no {name}"), &|parts| {
             if *name != host {
                 parts.headers.remove(name);
@@ -55,9 +56,9 @@ fn check_changes(signed: &Parts, service: &str, body: &PayloadHash) {
         parts.headers.insert("x-amz-unsigned", other.clone());
     });
     refused("another method", &|parts| parts.method = Method::OPTIONS);
-    let authorization = signed.headers[AUTHORIZATION].to_str().expect("our own text");
+    let authorization = signed.headers[AUTHORIZATION].to_str().expect("`sign` writes ASCII");
     let capital = HeaderValue::try_from(authorization.replace("SignedHeaders=host", "SignedHeaders=Host"));
-    let capital = capital.expect("our own text");
+    let capital = capital.expect("the changed header is still valid");
     refused("a capital letter in SignedHeaders", &|parts| {
         parts.headers.insert(AUTHORIZATION, capital.clone());
     });
@@ -81,7 +82,8 @@ fn request(input: &[u8]) -> Option<(Parts, &[u8])> {
         let name = HeaderName::from_bytes(line[..colon].trim_ascii()).ok()?;
         parts.headers.append(name, HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?);
     }
-    // Signing replaces these headers; a duplicate would remain malformed.
+    // Skip inputs that repeat one of these headers. Signing replaces them, but a request with a duplicate would remain
+    // malformed.
     for name in [DATE_HEADER, PAYLOAD_HEADER] {
         if parts.headers.get_all(name).iter().count() > 1 {
             return None;

@@ -1,4 +1,4 @@
-//! Datacenters whose nodes join, leave and are lost, one plan after another until nothing is left to change.
+//! Tests of the group planner. Nodes join, leave and are lost, and the planner runs until nothing is left to change.
 
 use proptest::prelude::*;
 
@@ -117,7 +117,7 @@ fn a_lost_node_is_replaced_by_the_new_one_and_nothing_else_moves() {
     let after = named(&[(1, 1, Stays), (2, 2, Stays), (3, 3, Lost), (4, 3, Stays)]);
     let (settled, copied) = settle(plan, &after);
     check_settled(&settled, &after);
-    assert_eq!(copied, 17, "each partition and the control group once");
+    assert_eq!(copied, 17, "expected one copy per partition and one for the control group");
     assert!(!settled.has_vote(NodeId(3)) && !settled.learners.contains(&NodeId(3)));
 }
 
@@ -148,7 +148,7 @@ fn from_one_node_to_five_and_back() {
         assert_eq!(plan.control.len(), expected);
         assert_eq!(plan.learners.len(), nodes.len() - expected);
     }
-    // The founders leave first.
+    // Remove the nodes again, the oldest first.
     for left in 1..=4 {
         nodes.iter_mut().find(|node| node.node == NodeId(left)).unwrap().standing = Leaving;
         plan = settle(plan, &nodes).0;
@@ -187,7 +187,8 @@ fn three_equal_racks_have_a_replica_of_each_partition() {
     let shrunk = named(&nodes);
     plan = settle(plan, &shrunk).0;
     check_settled(&plan, &shrunk);
-    // The rack with two nodes has a quarter of the replicas: 24 for 32 partitions.
+    // The rack with two nodes holds a quarter of the 96 replicas, which is 24. So 8 of the 32 partitions have no
+    // replica there.
     let in_two = plan.partitions.iter().filter(|group| racks_of(&group.replicas, &shrunk) < 3).count();
     assert_eq!(in_two, 8);
 }

@@ -1,4 +1,4 @@
-//! The policy against written-out cases, and against an exhaustive search.
+//! Tests the placement policy with fixed examples, and against an exhaustive search.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,8 @@ fn a_node_stands_once_in_its_datacenter() {
     assert!(matches!(tree.add_node(datacenter(2), "r", NodeId(1), node), Err(PlacementError::UnknownDatacenter(_))));
 }
 
-/// Trying every ordered choice of `count` nodes is too slow. Trying every subset with every primary is enough.
+/// Every set of replicas among `nodes`: each primary with each subset of the other nodes. The order of the secondaries
+/// does not affect validity, so permutations are left out.
 fn every_set(nodes: &[NodeId]) -> Vec<LocalSet> {
     let mut sets = Vec::new();
     for primary in nodes {

@@ -1,4 +1,4 @@
-//! Written-out cases, and random datacenters that are repaired step by step.
+//! Tests the repair planner with fixed examples, and with random datacenters that are repaired step by step.
 
 use meridian_types::DatacenterId;
 use proptest::prelude::*;
@@ -54,9 +54,9 @@ fn a_replica_is_copied_when_its_node_is_gone_and_at_once_when_one_copy_is_left()
         primary: NodeId(2),
     };
     set_standing(&mut state, 1, Standing::Silent);
-    assert_eq!(plan_repair(&state, BUDGET), [copy(2)], "another datacenter has a copy of the first one");
+    assert_eq!(plan_repair(&state, BUDGET), [copy(2)], "volume 1 can wait, because it has a mirror");
     set_standing(&mut state, 1, Standing::Gone);
-    assert_eq!(plan_repair(&state, BUDGET), [copy(2), copy(1)], "the one with fewer copies comes first");
+    assert_eq!(plan_repair(&state, BUDGET), [copy(2), copy(1)], "fewer copies must mean higher priority");
     state.copies = vec![RunningCopy { volume: volume(2, 1), replaces: NodeId(1), to: NodeId(3) }];
     let one = RepairBudget { copies_per_node_max: 1, ..BUDGET };
     assert_eq!(plan_repair(&state, one), []);
@@ -124,7 +124,7 @@ fn data_moves_to_a_new_node_until_all_hold_as_much() {
     state.volumes = (1..=8).map(|counter| sealed(counter, "000", &[1 + counter % 2])).collect();
     let mirror = |counter| RepairMirror { volume: volume(counter, 2), node: NodeId(1), stage: MirrorStage::Whole };
     state.mirrors = (1..=6).map(mirror).collect();
-    assert_eq!(plan_repair(&state, BUDGET), [], "a node was away a moment ago");
+    assert_eq!(plan_repair(&state, BUDGET), [], "data moved although `balances` is false");
     state.balances = true;
     let mut datacenter = Datacenter { state, steps: 0 };
     loop {
@@ -157,7 +157,7 @@ impl Datacenter {
         self.state.volumes.iter_mut().find(|volume| volume.volume == id).unwrap()
     }
 
-    /// Commits one step; copies end at once.
+    /// Applies one step to the state. In this model, a copy completes immediately.
     fn take(&mut self, step: RepairStep) {
         self.steps += 1;
         match step {
@@ -194,7 +194,7 @@ impl Datacenter {
         }
     }
 
-    /// Mirrors are fetched.
+    /// Lets every mirror finish fetching its bytes.
     fn settle(&mut self) {
         for mirror in &mut self.state.mirrors {
             mirror.stage = match mirror.stage {
@@ -215,7 +215,7 @@ impl Datacenter {
     }
 }
 
-/// A datacenter of up to three racks that was whole; then nodes were lost or are being drained.
+/// Random datacenters of up to three racks. The volumes are placed correctly, and then some nodes fail or are drained.
 fn datacenters() -> impl Strategy<Value = RepairState> {
     let standing = prop_oneof![4 => Just(Standing::Live), 1 => Just(Standing::Silent), 2 => Just(Standing::Gone)];
     let drains = prop_oneof![17 => Just((false, false)), 2 => Just((true, false)), 1 => Just((true, true))];
@@ -248,7 +248,7 @@ fn datacenters() -> impl Strategy<Value = RepairState> {
     })
 }
 
-/// Volumes of many sizes on some nodes, and others that were just added.
+/// Random datacenters with volumes of many sizes on the old nodes, and some new, empty nodes.
 fn grown_datacenters() -> impl Strategy<Value = RepairState> {
     let codes = prop::sample::select(vec![("000", 1), ("100", 1), ("001", 2), ("002", 3)]);
     let volumes = prop::collection::vec((codes, 1..=SIZE, 0..8usize), 20..80);

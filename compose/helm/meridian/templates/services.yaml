@@ -1,7 +1,8 @@
 {{- range $datacenter := .Values.datacenters }}
 {{- $context := dict "root" $ "datacenter" $datacenter }}
 ---
-# Gives each node its name: dc-a-1.dc-a.NAMESPACE.svc.cluster.local. Nodes find each other before they are ready.
+# Gives each node a DNS name, such as dc-a-1.dc-a.NAMESPACE.svc.cluster.local. The name is published before the node is
+# ready, because nodes must reach each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -36,7 +37,7 @@ spec:
 {{- range $number := untilStep 1 (int (add1 $datacenter.nodes)) 1 }}
 {{- $pod := printf "%s-%d" $datacenter.name $number }}
 ---
-# For the nodes of other datacenters.
+# The nodes of other datacenters reach this node through this Service.
 apiVersion: v1
 kind: Service
 metadata:

@@ -11,7 +11,8 @@ spec:
   serviceName: {{ $datacenter.name }}
   ordinals:
     start: 1
-  # Nodes wait for each other when they start. Updates replace one pod after the other, when the last one is ready.
+  # Pods start in parallel, because nodes wait for each other at startup. An update still replaces one pod at a time and
+  # waits until it is ready.
   podManagementPolicy: Parallel
   minReadySeconds: 5
   persistentVolumeClaimRetentionPolicy:
@@ -28,7 +29,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A stopping node announces it for five seconds, and then hands its work over.
+      # A node announces its shutdown for five seconds, and then hands its work over to other nodes.
       terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
@@ -58,8 +59,8 @@ spec:
                   app.kubernetes.io/instance: {{ $.Release.Name }}
       {{- end }}
       initContainers:
-        # Copies the files of this pod's node: the group can read what a Secret mounts, which the node refuses, and the
-        # node must not see the keys of the others.
+        # Copies the files of this pod's node out of the mounted Secrets. The mounted files are readable by the group,
+        # which the node does not accept. They also include the keys of the other nodes, which this node must not see.
         - name: configuration
           image: {{ include "meridian.image" $ }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
@@ -110,8 +111,9 @@ spec:
             - {name: metadata, containerPort: 9002}
             - {name: data, containerPort: 9003}
             - {name: gossip, containerPort: 9004, protocol: UDP}
-          # A node that starts waits for the others of its datacenter, and may read much of its disk first. It is alive
-          # before its ports are open, so only a node that was ready once is restarted when it does not respond.
+          # A starting node waits for the other nodes of its datacenter, and may read much of its disk before it opens
+          # its ports. The startup probe allows an hour for that. The liveness probe begins once the node has been
+          # ready.
           startupProbe:
             httpGet: {path: /readyz, port: rest, scheme: {{ ternary "HTTPS" "HTTP" $.Values.tls }}}
             periodSeconds: 5
@@ -137,14 +139,16 @@ spec:
           projected:
             defaultMode: 0440
             sources:
-              {{- /* The greatest number of nodes (values.schema.json): a new node must not change the template of the others. */}}
+              {{- /* Lists the Secrets of the maximum number of nodes (values.schema.json), so that adding a node does
+                     not change the pod template and restart the other pods. */}}
               {{- range $number := untilStep 1 21 1 }}
               {{- $pod := printf "%s-%d" $datacenter.name $number }}
               - secret:
                   name: {{ $pod }}
                   optional: true
                   items:
-                    {{- range $file := list "node.toml" "secrets.toml" "kms.toml" "tls/ca.pem" "tls/node.pem" "tls/node.key" "client-tls/cert.pem" "client-tls/key.pem" }}
+                    {{- range $file := list "node.toml" "secrets.toml" "kms.toml" "tls/ca.pem" "tls/node.pem"
+                          "tls/node.key" "client-tls/cert.pem" "client-tls/key.pem" }}
                     - {key: {{ $file | replace "/" "." }}, path: {{ $pod }}/{{ $file }}}
                     {{- end }}
               {{- end }}

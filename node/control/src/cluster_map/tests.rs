@@ -1,4 +1,4 @@
-//! Nodes that join and leave, against a map in memory.
+//! Tests how the cluster map changes when nodes join and leave. The state machine runs on an in-memory store.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ impl Group {
         let mut view = Overlay::new(&self.0);
         let response = ControlMachine { datacenter: datacenter(3) }.apply(&mut view, &command.encode()).unwrap();
         let (writes, response) = (view.into_writes(), Response::decode(&response).unwrap());
-        assert!(writes.is_empty() || !matches!(response, Response::Refused(_)), "a refused command writes nothing");
+        assert!(writes.is_empty() || !matches!(response, Response::Refused(_)), "a refused command wrote rows");
         self.0.apply(writes);
         response
     }
@@ -95,7 +95,7 @@ impl Group {
 #[test]
 fn a_node_joins_when_it_registers_and_its_id_and_name_are_never_used_again() {
     let mut group = Group::new();
-    assert_eq!(group.register(4), Response::Refused(Refusal::NoSuchNode(NodeId(4))), "it was not added");
+    assert_eq!(group.register(4), Response::Refused(Refusal::NoSuchNode(NodeId(4))), "node 4 was never added");
     for _ in 0..2 {
         assert_eq!(group.apply(Command::AddNode(addresses("a-4"))), Response::NodeAdded(NodeId(4)));
     }
@@ -114,12 +114,12 @@ fn a_node_joins_when_it_registers_and_its_id_and_name_are_never_used_again() {
 fn a_node_is_removed_only_when_nothing_needs_it() {
     let mut group = Group::new();
     group.volume();
-    assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "it is not leaving");
+    assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "node 1 is not leaving");
     assert_eq!(group.set(1, NodeState::Leaving), Response::RepairCommitted);
     assert!(group.registry().nodes[0].draining);
-    assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "it votes");
+    assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "node 1 is still a voter");
     assert_eq!(group.set_groups(&[2, 3]), Response::RepairCommitted);
-    assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "it has a volume");
+    assert_eq!(group.set(1, NodeState::Removed), Response::Refused(Refusal::StalePlan), "node 1 still has a volume");
     assert_eq!(group.set(1, NodeState::Member), Response::RepairCommitted);
     assert!(!group.registry().nodes[0].draining);
 
@@ -164,7 +164,7 @@ fn configured_nodes_are_expected_before_they_register() {
     let expected = |group: &Group| group.registry().expected_nodes(datacenter(3), &configured).len();
     assert_eq!(expected(&group), 3, "the unregistered third node may run an older release");
     group.apply(Command::LearnMap(first(2)));
-    assert_eq!(expected(&group), 2, "the map names all nodes");
+    assert_eq!(expected(&group), 2, "the map must take precedence over the configuration");
 }
 
 #[test]

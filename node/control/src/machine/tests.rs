@@ -103,7 +103,7 @@ fn a_peer_that_went_back_is_refused_until_it_has_a_new_incarnation() {
     };
     let peer = |boot_counter, incarnation| start(boot_counter, incarnation, 1);
     group.apply(peer(5, 0));
-    assert!(matches!(group.apply(peer(5, 0)), Response::PeerRegistered(_)), "it says hello on every connection");
+    assert!(matches!(group.apply(peer(5, 0)), Response::PeerRegistered(_)), "a peer may register the same boot again");
     assert_eq!(group.refused(peer(4, 0)), Refusal::PeerWentBack { registered: 5 });
     assert_eq!(
         group.refused(start(5, 0, 2)),
@@ -147,7 +147,7 @@ fn copies_must_be_as_many_as_the_code_says_and_all_different() {
     group.apply(register(2, 1, 2));
     assert_eq!(group.refused(create("200", &[], &[1], 5)), Refusal::WrongCopies);
     assert_eq!(group.refused(create("200", &[], &[1, 1], 5)), Refusal::WrongCopies);
-    assert_eq!(group.refused(create("100", &[], &[3], 5)), Refusal::WrongCopies, "the owner is no mirror");
+    assert_eq!(group.refused(create("100", &[], &[3], 5)), Refusal::WrongCopies, "the owner cannot be a mirror");
     assert_eq!(group.refused(create("001", &[1], &[], 5)), Refusal::WrongCopies);
     assert_eq!(group.refused(create("000", &[2], &[], 5)), Refusal::WrongCopies);
     assert_eq!(group.refused(create("001", &[4], &[], 5)), Refusal::NoSuchNode(NodeId(4)));
@@ -204,7 +204,7 @@ fn a_volume_that_was_never_opened_is_given_up_at_its_header() {
     let opened = group.volume(create("000", &[], &[], 6)).id;
     group.apply(Command::OpenVolume { volume: opened });
     let refused = group.refused(Command::AbandonVolume { volume: opened });
-    assert_eq!(refused, Refusal::WrongState(VolumeState::Open), "it may hold acknowledged bytes");
+    assert_eq!(refused, Refusal::WrongState(VolumeState::Open), "an open volume may hold acknowledged bytes");
 }
 
 /// The report of a node that leads the only partition and the catalog.
@@ -267,7 +267,7 @@ fn a_node_that_was_given_mirrors_counts_from_zero_and_one_without_any_holds_up_n
     assert_eq!(data(&mut group, 2, 40), 40);
     assert_eq!(data(&mut group, 1, 70), 40);
 
-    // The first assignment of a mirror stays. The other volume of the same command is assigned.
+    // Mirror 2 keeps its first assignment. Mirror 3, in the same command, is new and is assigned.
     let late = Command::AssignMirrors { volumes: vec![mirror(2), mirror(3)], node: NodeId(1) };
     assert_eq!(group.apply(late), Response::MirrorsAssigned);
     let mirrors = group.registry().mirrors;

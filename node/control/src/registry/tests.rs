@@ -26,7 +26,7 @@ impl Follower {
         let mut view = Overlay::new(kv);
         let response = self.machine.apply(&mut view, &command.encode())?;
         let (writes, response) = (view.into_writes(), Response::decode(&response).unwrap());
-        assert!(writes.is_empty() || !matches!(response, Response::Refused(_)), "a refused command writes nothing");
+        assert!(writes.is_empty() || !matches!(response, Response::Refused(_)), "a refused command wrote rows");
         kv.apply(writes);
         refresh(&mut self.registry, &self.changes, kv).unwrap();
         assert_eq!(*self.registry, Registry::load(kv).unwrap(), "{command:?} changes untracked rows");

@@ -147,7 +147,8 @@ fn with_mirrors() -> Group {
     group.apply(Command::AssignMirrors { volumes: vec![mirror(1), mirror(2)], node: NodeId(1) });
     group.report(1, 50, 0);
     group.apply(Command::CompleteMirrors { node: NodeId(1), volumes: vec![mirror(2)] });
-    group.apply(Command::CompleteMirrors { node: NodeId(2), volumes: vec![mirror(1)] }); // it has no such mirror
+    // Node 2 does not hold this mirror, so the command has no effect.
+    group.apply(Command::CompleteMirrors { node: NodeId(2), volumes: vec![mirror(1)] });
     group
 }
 

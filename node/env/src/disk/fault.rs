@@ -309,7 +309,7 @@ mod tests {
         for file in [&a, &b] {
             assert!(matches!(file.sync_data().unwrap_err(), DiskError::Failed { .. }));
             assert!(file.write_at(&[IoSlice::new(b"x")], 0).is_err() && file.truncate(0).is_err());
-            assert_eq!(file.read_at(&mut [0; 4], 0).unwrap(), 0, "reads go on");
+            assert_eq!(file.read_at(&mut [0; 4], 0).unwrap(), 0, "reads must still work");
         }
         assert!(disk.create(Path::new("/d/c")).is_err() && disk.sync_directory(Path::new("/d")).is_err());
         assert!(disk.failed().is_some());

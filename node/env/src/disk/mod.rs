@@ -8,7 +8,7 @@
 //! Invariants:
 //! - After a failed sync, or a failed write that is not caused by a full disk, the whole disk has failed permanently:
 //!   every later write, sync, truncate, rename, create and remove returns `DiskError::Failed` (failed-sync-is-final).
-//!   Reads continue, because every format above is checksummed.
+//!   Reads continue, because every file format has checksums that reveal damage.
 //! - A read is short only at the end of the file.
 //! - No data is durable before `sync_data`, and no name before `sync_directory`.
 
@@ -109,7 +109,8 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
         Ok(read)
     }
 
-    /// Fills `buffer` if that does not wait for the device; after false the contents of the buffer are undefined.
+    /// Fills `buffer` from the page cache, without waiting for the device. Returns false if that is not possible; the
+    /// contents of the buffer are then undefined.
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> Result<bool, DiskError>;
 
     /// Writes all pieces consecutively from `offset`. After an error any part of them may be in the file.
@@ -146,7 +147,8 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), 
     let mut draft = path.as_os_str().to_owned();
     draft.push(".new");
     let draft = PathBuf::from(draft);
-    disk.remove(&draft)?; // left by a crash
+    // A crash may have left an earlier draft.
+    disk.remove(&draft)?;
     let file = disk.create(&draft)?;
     file.write_at(&[IoSlice::new(content)], 0)?;
     file.sync_data()?;

@@ -1,5 +1,5 @@
-//! Opens files when they are used, and closes those that are idle: a node has more volumes than its limit of open
-//! files.
+//! Opens files when they are used, and closes idle ones. This is needed because a node can have more volumes than it
+//! may have open files.
 //!
 //! It wraps another disk and adds no failure of its own: a file that was closed is opened again by its path.
 //!
@@ -17,7 +17,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{Disk, DiskError, DiskFile};
 
-/// See the module.
+/// A disk that limits how many files of another disk are open at once.
 #[derive(Debug)]
 pub struct OnDemandDisk {
     inner: Arc<dyn Disk>,
@@ -109,7 +109,8 @@ impl Shared {
 }
 
 impl OnDemandFile {
-    /// The change is counted when it has ended: a sync that began before that may not include it.
+    /// Runs a change of the file. The change is counted only after it has ended, because a sync that began earlier may
+    /// not include it.
     fn change<T>(&self, act: impl FnOnce(&dyn DiskFile) -> Result<T, DiskError>) -> Result<T, DiskError> {
         self.with(|file| {
             let outcome = act(file);
@@ -123,7 +124,8 @@ impl OnDemandFile {
         {
             let handle = self.0.handle.read();
             if let Some(file) = &*handle {
-                return act(&**file); // the lock keeps it open
+                // The read lock keeps the file from being closed during the call.
+                return act(&**file);
             }
         }
         let mut handle = self.0.handle.write();

@@ -1,7 +1,7 @@
 //! The machine's file system.
 //!
-//! Invariants: the disk fails as a whole, see `disk`; a short vectored write is continued, because the kernel may
-//! interrupt it at any signal or limit.
+//! Invariants: one failed sync or write fails the whole disk (see `disk`). A short vectored write is continued, because
+//! the kernel may stop a write early at a signal or a size limit.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -136,7 +136,8 @@ impl DiskFile for RealFile {
                 Err(error) => return Err(self.error("read", error)),
             }
         }
-        buffer.truncate(start + size); // there may have been more room than requested
+        // `pread` fills all spare capacity, which may exceed `size`.
+        buffer.truncate(start + size);
         Ok(buffer.len() - start)
     }
 
@@ -244,7 +245,7 @@ mod tests {
             assert_eq!(file.append_at(&mut appended, size, 10).unwrap(), expected);
             assert_eq!((appended[0], &appended[1..]), (1, &bytes[..expected]));
         }
-        assert!(!file.read_cached_at(&mut read, 10).unwrap(), "a read past the end is not whole");
+        assert!(!file.read_cached_at(&mut read, 10).unwrap(), "a read past the end must return false");
         file.truncate(20).unwrap();
         assert_eq!(file.length().unwrap(), 20);
     }

@@ -1,10 +1,11 @@
 //! A disk in memory whose power can be cut.
 //!
 //! Every file has two images: the one that readers see, and the one on the device. A sync copies the first to the
-//! second. When the power is cut, any part of each unsynced write may survive (sector by sector, regardless of the
-//! order of the writes; a lost sector before a surviving one reads as zeros), and any prefix of the unsynced name
-//! changes survives, because the journals of common file systems keep their order. Synced data always survives
-//! completely.
+//! second. When the power is cut:
+//! - Synced data always survives completely.
+//! - Each sector of an unsynced write may survive or not, regardless of the order of the writes. A lost sector before a
+//!   surviving one reads as zeros.
+//! - Any prefix of the unsynced name changes survives, because the journals of common file systems keep their order.
 //!
 //! Handles from before the cut return EIO from then on; `restore` makes the device usable again.
 
@@ -55,7 +56,7 @@ struct Device {
     unsynced: Vec<NameChange>,
 }
 
-/// See the module. Clones of the `Arc` are one device.
+/// A disk in memory that loses unsynced data when its power is cut. Clones of the `Arc` are one device.
 #[derive(Debug)]
 pub struct SimulatedDisk {
     device: Arc<Mutex<Device>>,
@@ -66,8 +67,8 @@ impl SimulatedDisk {
         Arc::new(Self { device: Arc::new(Mutex::new(Device { powered: true, ..Device::default() })) })
     }
 
-    /// Lets `operations` writes or syncs succeed, and cuts the power during the next one. That one returns an error,
-    /// and the data of a sync is then as uncertain as any unsynced write.
+    /// Lets `operations` writes or syncs succeed, and cuts the power during the next one, which returns an error. If
+    /// that operation is a sync, its data stays unsynced.
     pub fn cut_power_after(&self, operations: u64) {
         self.device.lock().operations_left = Some(operations);
     }
@@ -278,8 +279,8 @@ impl SimulatedFile {
         }
         let was_powered = device.powered;
         let powered = if changes { device.operate() } else { was_powered };
-        // A write that the cut interrupts may survive in part like any unsynced one; without power nothing else
-        // happens.
+        // A write that the power cut interrupts is still recorded, so that it may partly survive. All other operations
+        // fail without effect.
         let meets_cut = was_powered && act == "write";
         if !powered && !meets_cut {
             return Err(DiskError::io(act, &self.path, power_lost()));

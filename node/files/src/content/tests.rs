@@ -10,7 +10,7 @@ use super::*;
 use crate::attributes::FileKind;
 use crate::testing::{OWNER, Store};
 
-/// Small parts: the store in memory has no lower limit.
+/// The part size. It can be tiny, because the in-memory store has no minimum.
 const PART: u64 = 16;
 
 fn attributes() -> FileAttributes {
@@ -105,7 +105,7 @@ async fn writes_in_many_places_are_stored_together() {
         file.write(at, &[number as u8]).await.unwrap();
         assert!(buffer.used_bytes() <= 8 * PART);
     }
-    assert_eq!(store.content("k"), None, "nothing had to be stored");
+    assert_eq!(store.content("k"), None, "the writes forced a commit");
     file.truncate(PARTS * PART).await.unwrap();
     assert_eq!(file.read(0, PARTS * PART).await.unwrap(), model);
     file.commit().await.unwrap();
@@ -175,7 +175,7 @@ async fn an_idle_file_gives_its_memory_to_a_writer() {
     let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(PART));
     let idle = Arc::new(FileContent::new(store.config(PART, &buffer), "idle".to_owned(), attributes()));
     idle.write(0, b"line").await.unwrap();
-    assert!(!idle.is_idle_with_parts(), "it was written just now");
+    assert!(!idle.is_idle_with_parts(), "a file that was just written is not idle");
     let file = FileContent::new(store.config(PART, &buffer), "file".to_owned(), attributes());
     let writer = tokio::spawn(async move {
         file.write(0, &[1; 4 * PART as usize]).await.unwrap();
@@ -198,7 +198,8 @@ async fn a_cancelled_commit_is_an_error_and_no_gap_in_the_file() {
     assert!(tokio::time::timeout(Duration::from_secs(1), file.commit()).await.is_err());
     store.is_full.store(false, Ordering::Relaxed);
     assert!(matches!(file.commit().await, Err(FileError::Failed(_))));
-    tokio::time::sleep(Duration::from_secs(10)).await; // the uploads of its parts end
+    // Let the background uploads of the parts finish.
+    tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!((store.content("k"), buffer.used_bytes()), (None, 0));
 }
 

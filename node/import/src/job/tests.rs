@@ -157,7 +157,7 @@ fn an_import_follows_its_source_and_ends_after_the_cut_over() {
     assert!(world.run(|_, _| false));
     assert!(world.is_equal() && world.link.is_none() && world.saved.finished);
     assert_eq!((world.saved.imported.versions, world.saved.removed), (9, 1));
-    assert!(world.run(|_, _| false), "a finished import ends at once");
+    assert!(world.run(|_, _| false), "a finished import must end at once");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn a_source_that_lost_a_part_does_not_empty_the_bucket_in_several_passes() {
     lost.iter().for_each(|key| drop(world.source.remove(key)));
     assert!(world.run(|world, _| world.saved.passes == 9));
     assert_eq!((world.here.len(), world.saved.held_removals), (270, 170), "at most a tenth may be removed");
-    // The rest of the backup is restored.
+    // The lost keys are restored at the source.
     lost.iter().for_each(|key| drop(world.source.insert(key.clone(), version(7_000))));
     assert!(world.run(|world, _| world.saved.passes == 11));
     assert!(world.is_equal() && world.saved.held_removals == 0);

@@ -10,7 +10,7 @@ fn source(id: &str, modified_ms: u64, etag: Option<&str>) -> SourceVersion {
     SourceVersion { id, modified_ms, etag: etag.map(str::to_owned), size: 10 }
 }
 
-/// Pads an id, because other stores do not use shorter ids.
+/// Pads an id to the length that other stores use, so that the import keeps it.
 fn long(id: &str) -> String {
     format!("{id:.>32}")
 }
@@ -105,7 +105,7 @@ fn what_clients_do_here_is_written_back_once() {
     assert_eq!(reconcile(&[], &[written(7, Some("c"))], true), write_back(true));
     let written_back = [SourceVersion { size: 7, ..source("null", 8, Some("c")) }];
     assert_eq!(reconcile(&written_back, &[written(7, Some("c"))], true), []);
-    // It may be an earlier version from here, which arrived late.
+    // The source's object looks newer, but it may be an earlier local version whose write-back arrived late.
     assert_eq!(reconcile(&written_back, &[written(7, Some("d"))], true), write_back(false));
     assert_eq!(reconcile(&there, &[written(7, None)], true), [Step::DeleteBack { is_newer: true }]);
     assert_eq!(reconcile(&written_back, &[written(7, None)], true), [Step::DeleteBack { is_newer: false }]);

@@ -1,9 +1,10 @@
-//! Merges the rows of another datacenter into this one (absence-is-merged): for a datacenter that is new, has lost its
-//! disks, or was away for so long that the log entries it needs were removed.
+//! Merges the rows of another datacenter into this one (absence-is-merged). A datacenter needs such a full copy if it
+//! is new, has lost its disks, or was away until the log entries that it needs were removed.
 //!
-//! Each row is joined with the local row, as if its log entry had arrived. So an empty partition is filled, a partition
-//! that continued in isolation keeps its own writes, and a part may be merged twice. The cursors move only after all
-//! rows are merged, to the log positions that these rows cover. Replication of the logs continues from there.
+//! Each row is merged with the local row, as if its log entry had arrived. So an empty partition is filled, and a
+//! partition that continued in isolation keeps its own writes. Merging a row twice is harmless. The replication cursors
+//! move only after all rows are merged, to the log positions that these rows cover. Log replication continues from
+//! there.
 //!
 //! Invariants: a part (one batch of copied rows) is merged completely or not at all, and only after the previous part;
 //! a cursor never moves back; the log of an origin has no gap, because its entries before the new cursor are removed
@@ -271,7 +272,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     fn merge_copied(&mut self, copied: Copied) -> Result<(), MachineError> {
-        // A source that is itself merging copied rows has rows that none of its logs contains yet.
+        // Also advance past the row's own stamp. A source that is itself merging a copy has rows that none of its logs
+        // contains yet.
         self.state.greatest = self.state.greatest.max(copied.stamped());
         match copied {
             Copied::Version { bucket, key, row } => {

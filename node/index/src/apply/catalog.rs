@@ -1,7 +1,9 @@
 //! The catalog's mutations of buckets.
 //!
-//! Gateways decide about permissions; the shells run the two phases of a deletion (freeze-bucket-everywhere), and this
-//! module performs its last step. Invariants: a bucket's id derives from its name and completed deletions
+//! Gateways check permissions. The calling code runs the two phases of a bucket deletion (freeze-bucket-everywhere),
+//! and this module performs the last step.
+//!
+//! Invariants: a bucket's id derives from its name and the number of earlier deletions of that name
 //! (bucket-id-from-name); a bucket's row is never removed.
 
 use meridian_types::{BucketId, BucketName, Plant, Stamp};
@@ -62,7 +64,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !row.is_active() {
             return Ok(Outcome::BucketGone);
         }
-        let settings = BucketSettings { home: row.settings.home, ..settings }; // moved only under a write freeze
+        // Keep the current home datacenter, because it may change only under a write freeze.
+        let settings = BucketSettings { home: row.settings.home, ..settings };
         for name in row.settings.differences(&settings) {
             row.changes.insert(name, self.setting_stamp(stamp));
         }
@@ -153,8 +156,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         self.view.put(keys::bucket_name(row.id, &row.name), Vec::new());
         if incoming.row.id != row.id {
-            // An earlier bucket of this name, which may never have been the current row here: its write freezes must be
-            // recognized as permanent.
+            // The incoming row belongs to an earlier bucket of this name, which may never have been the current row
+            // here. Record its id too, so that its write freezes are recognized as permanent.
             self.view.put(keys::bucket_name(incoming.row.id, &row.name), Vec::new());
         }
         self.view.put(keys::bucket(&row.name), outcome.merged.to_record());

@@ -1,11 +1,12 @@
 //! Replaces rows that a comparison with another datacenter has found wrong or damaged.
 //!
-//! In the usual case a correction is merged like a log entry. Only two things differ: the bytes of a row with the same
-//! stamp are replaced, because they come from the same write, and a row that can't be decoded is overwritten.
+//! A correction is merged like a log entry, with two exceptions. It replaces a row with the same stamp, because both
+//! describe the same write. It also overwrites a row that can't be decoded.
 //!
-//! Invariants: a newer row is never replaced by an older one, and a damaged newer row is rebuilt if a log still has its
-//! write; a missing row is not restored if its deletion may have been settled since the comparison; on a replica whose
-//! row is right, a correction changes nothing.
+//! Invariants:
+//! - A newer row is never replaced by an older one. A damaged newer row is rebuilt if a log still has its write.
+//! - A missing row is not restored if it may have been deleted, and its tombstone removed, since the comparison.
+//! - On a replica whose row is right, a correction changes nothing.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Sound, Timestamp};
 
@@ -65,7 +66,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             // The object may have been deleted since the comparison, and its tombstone removed.
             Stored::Nothing if is_settled(&right) || settled_now > settled => return Ok(()),
             Stored::Nothing => self.place_whole(bucket, key, right, None)?,
-            // The usage of the bucket counts the write already.
+            // The bucket's usage already counts the damaged row, so it is not updated here.
             Stored::Damaged => {
                 // The damaged row may be newer than the row of the other datacenter. In that case the log entry of its
                 // write is still kept. If the log can't be read, the correction is still better than the damaged row.
@@ -81,14 +82,16 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) if known.stamp == right.stamp => {
                 if let Merge::Joined(joined) = merge(Sound, Some(&right), &known) {
-                    right = *joined; // annotated since the comparison
+                    // Keep the annotations that were added here since the comparison.
+                    right = *joined;
                 }
                 right.cursors.clone_from(&known.cursors);
                 self.state.tombstones += u64::from(may_leave_tombstone && known.kind != VersionKind::Tombstone);
                 self.write_version(place.to_vec(), &right, Some(&known))?;
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) => {
-                // This datacenter has missed the newer write. The two writes were not concurrent.
+                // This datacenter has missed the newer write. Advance the cursors so that the merge does not record a
+                // conflict.
                 right.cursors.advance(known.stamp.datacenter, known.origin);
                 self.place_whole(bucket, key, right, Some(*known))?;
             }

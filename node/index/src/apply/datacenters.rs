@@ -48,7 +48,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         } else if !row.is_valid() || existing.is_some_and(|existing| existing.name != row.name) {
             Some(DatacenterRefusal::Malformed)
         } else if rows.iter().any(|other| other.id != row.id && other.name == row.name) {
-            Some(DatacenterRefusal::NameTaken) // certificates name their datacenter (identity-by-certificate)
+            // Names must be unique, because certificates identify a datacenter by name (identity-by-certificate).
+            Some(DatacenterRefusal::NameTaken)
         } else {
             None
         })

@@ -46,7 +46,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         (version, lost): (VersionId, Stamp),
         to: Option<ReclaimName>,
     ) -> Result<Outcome, MachineError> {
-        // The lost datacenter may be the bucket's home. If the home were enforced, no datacenter could repair the keys.
+        // Ignore the bucket's home datacenter, because it may be the lost one. No datacenter could then repair the
+        // keys.
         match self.refusal(bucket)? {
             None | Some(Outcome::HomeElsewhere { .. }) => {}
             Some(refusal) => return Ok(refusal),

@@ -1,9 +1,10 @@
 //! Imported versions, and their removal while the import runs.
 //!
-//! Invariants (import-yields): an import stores a version only where clients have neither written nor deleted anything
-//! in its row. A version that a client removed during the import leaves a tombstone that no stable time releases, so
-//! that a later pass of the import does not restore it. A removal by the import itself yields to every write of a
-//! client, even to one that is older and arrives later.
+//! Invariants (import-yields):
+//! - An import stores a version only in a row that clients have neither written nor deleted.
+//! - A version that a client removes during the import leaves a tombstone that is not released like other tombstones.
+//!   So a later pass of the import does not restore the version.
+//! - A removal by the import itself loses against every client write, even an older one that arrives later.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 

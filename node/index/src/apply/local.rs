@@ -148,7 +148,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// upload-has-one-datacenter: a repeated Complete gets this outcome, whatever has happened to the key since.
+    /// Remembers the outcome of a completed upload. A repeated Complete gets this outcome, whatever has happened to the
+    /// key since (upload-has-one-datacenter).
     pub(super) fn remember_completion(&mut self, upload: UploadId, outcome: &Outcome) -> Result<(), MachineError> {
         let slot = ring_slot(self.state.completions, UPLOADS_REMEMBERED_MAX);
         if self.state.completions >= UPLOADS_REMEMBERED_MAX

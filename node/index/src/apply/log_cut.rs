@@ -1,9 +1,9 @@
 //! Removes log entries that not every member has, and tracks their tombstones separately until all members have them.
 //!
-//! Tombstones are released by a pass over the logs (`stable`). A tombstone gets a marker if its entry is removed early
-//! or if it came with a copied state. The pass then also processes the marked tombstones. So when a member copies the
-//! partition because the entries it needs were removed, the copy contains every tombstone that it has not applied
-//! (trim-the-released).
+//! A tombstone is released (deleted) once every member has it. A pass over the logs finds such tombstones (`stable`).
+//! That pass would miss a tombstone whose entry was removed early, or that arrived with copied rows. So these
+//! tombstones get a marker row, and the pass also processes the markers. A member that must copy the partition, because
+//! the entries that it needs were removed, thus gets every tombstone that it has not applied (trim-the-released).
 //!
 //! Invariants: an entry that is not released yet is removed only in the write set that marks its tombstone; a command
 //! removes a bounded number of entries.
@@ -23,14 +23,14 @@ use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::{Row, VersionKind};
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Returns true if more entries are due.
+    /// Removes the entries of a log up to `through`, except the last one. Returns true if more entries are due.
     pub(super) fn cut_log(&mut self, origin: DatacenterId, through: OriginCursor) -> Result<bool, MachineError> {
         let last = if origin == self.datacenter() {
             OriginCursor { incarnation: self.state.head_incarnation, sequence: Sequence(self.state.next.0 - 1) }
         } else {
             self.state.cursors.get(origin)
         };
-        // Sequences continue in the next incarnation.
+        // Compare the sequence numbers too, because they continue across incarnations.
         self.remove_entries(origin, |at| at <= through && at.sequence <= through.sequence && at < last)
     }
 

@@ -1,4 +1,5 @@
-//! The steps of a rename without moving bytes (`moves`).
+//! The steps of a rename that moves no bytes (`moves`). The partition of the old key lends the object's chunks. The
+//! partition of the new key takes them, and the loan then ends with the removal of the old name.
 //!
 //! Invariants: the partition that takes the chunks decides the outcome, exactly once. The old name is removed by a
 //! tombstone that is stamped directly above the moved version, so that every other write of that key wins against it,
@@ -145,7 +146,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         chunks: Vec<ChunkRef>,
     ) -> Result<Outcome, MachineError> {
         if version >= stamp {
-            return Ok(Outcome::NoSuchVersion); // other datacenters would refuse the entry
+            // Other datacenters would refuse a log entry that is not newer than the version that it moves.
+            return Ok(Outcome::NoSuchVersion);
         }
         self.view.delete(keys::loan(bucket, &key, version));
         if is_moved(self.view, bucket, &key, version)? {
@@ -198,13 +200,16 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(place, row.to_record());
     }
 
-    /// Removes up to `limit` marks and decisions of old moves. Returns their number.
+    /// Removes up to `limit` rows of old moves: loan decisions, and the marks that `put_moved` wrote. Returns their
+    /// number.
     ///
-    /// A search for unused needles that began before a move has either seen the chunks under the old key, or finds the
-    /// mark. The search stops when the horizon has passed its start time.
+    /// The marks protect moved chunks from a search for unused needles. A search that began before a move has either
+    /// seen the chunks under the old key, or finds the mark. The search stops when the horizon has passed its start
+    /// time.
     ///
-    /// Another datacenter may have replaced the old version after its removal here, so that version may be queued under
-    /// a later stamp. All such writes have arrived when a mark is due. The mark then waits for the rows queued so far.
+    /// Another datacenter may have replaced the old version after its removal here. That version may then be in the
+    /// reclaim queue under a later stamp. All such writes have arrived when a mark is first due. So the mark is kept
+    /// once more, until the rows queued by then are reclaimed.
     pub(super) fn forget_moves(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let OldMoves { marks_end, decisions_end } = OldMoves::read(self.view, settled)?;
         let marks = queries::collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {
@@ -228,7 +233,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 continue;
             }
             self.view.delete(place);
-            // Usually the tombstone's log entry has released it already, but not if the row was copied.
+            // Release the old key's tombstone. Its log entry has usually done so already, but a copied row has no
+            // entry.
             self.release_version(tombstone, object_row)?;
         }
         decisions.into_iter().for_each(|row| self.view.delete(row));

@@ -172,9 +172,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                     return Ok(Outcome::Locked);
                 }
             }
-            // Another datacenter may have written the version, and it has not arrived yet. So write a tombstone that
-            // wins against it. No such version can exist if its stamp is in the future, or if the bucket has no
-            // versions.
+            // The version is not here, but it may still arrive from another datacenter. So write a tombstone that wins
+            // against it. That is not needed if the version's stamp is in the future or the bucket has no versions,
+            // because then no such version can exist.
             None => {
                 let is_possible = match version {
                     VersionId::Null => false,
@@ -220,7 +220,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         };
         let Some(existing) = existing else { return Ok(Outcome::NoSuchVersion) };
         if self.is_lent(bucket, &key, existing.stamp)? {
-            return Ok(Outcome::Lent { at: None }); // the new name has these annotations already, or gets none
+            // The version is being renamed. A change made now would not reach its new name, so refuse it.
+            return Ok(Outcome::Lent { at: None });
         }
         let mut row = existing.clone();
         let VersionKind::Object(body) = &mut row.kind else { return Ok(Outcome::NoSuchVersion) };

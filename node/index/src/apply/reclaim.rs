@@ -1,5 +1,5 @@
-//! Removes rows whose bytes are deleted, and log entries that every member has applied. Maintains the horizon: older
-//! needles can be deleted if no row refers to them.
+//! Removes reclaim queue rows whose bytes are deleted, and log entries that every member has applied. Also maintains
+//! the horizon: a time such that an older needle can be deleted if no row refers to it.
 //!
 //! Invariants: nothing is removed above the committed stable times (reclaim-after-all-members, trim-the-released); a
 //! log keeps its last entry; one command removes a bounded number of entries; the horizon only rises.
@@ -30,7 +30,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 && let Superseded::Version(version) = row.superseded
                 && self.is_lent(row.bucket, &row.key, version)?
             {
-                continue; // its chunks may be used again
+                // Keep the row: a rename has borrowed its chunks, so they may be used again.
+                continue;
             }
             self.view.delete(row.row_key());
         }
@@ -52,7 +53,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         has_horizon && chunks.iter().any(|chunk| chunk.stamp <= self.horizon)
     }
 
-    /// Returns true if more entries are due.
+    /// Removes the released entries of a log up to `through`, except the last one. Returns true if more entries are
+    /// due.
     pub(super) fn trim_log(&mut self, origin: DatacenterId, through: OriginCursor) -> Result<bool, MachineError> {
         let released = queries::stable_row(self.view)?.released.get(origin);
         let last = if origin == self.datacenter() {
@@ -61,7 +63,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             self.state.cursors.get(origin)
         };
         let through = through.min(released);
-        // events-wait-for-accept: the local log holds the events that this datacenter reports.
+        // events-wait-for-accept: keep the local entries whose events the webhooks have not accepted yet.
         let hold = match origin == self.datacenter() && !self.plant.has(Planted::EventLogTrimmed) {
             true => EventHold::read(self.view, last.sequence)?,
             false => None,

@@ -25,7 +25,7 @@ use crate::rows::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn remote(&mut self, batch: &Batch) -> Result<RemoteOutcome, MachineError> {
         let origin = batch.after.origin;
-        // The local log ends at its head, which the next local entry moves.
+        // The local log has no stored cursor. A batch of it must follow the log's head instead.
         let is_own = origin == self.datacenter();
         let cursor = if is_own { self.head()? } else { queries::cursor(self.view, origin)? };
         let CheckedBatch { entries, cursor: reached } = match check_batch(&cursor, batch) {
@@ -96,7 +96,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         match &mutation {
             Mutation::Object { mode: VersionMode::Versioned, kind: VersionKind::Tombstone, .. }
             | Mutation::Imported { mode: VersionMode::Versioned, kind: VersionKind::Tombstone, .. } => {
-                Err("a tombstone is no version".to_owned())
+                Err("it stores a tombstone as a new version".to_owned())
             }
             Mutation::Object { mode: VersionMode::At(_), .. } => Err("only imports may set a version place".to_owned()),
             Mutation::Imported { mode: VersionMode::At(place), .. } if *place >= entry.stamp => {
@@ -108,7 +108,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             Mutation::Annotated { row, .. }
                 if row.stamp >= entry.stamp || (row.body().is_none() && row.version != VersionId::Null) =>
             {
-                Err("it changes what is no older object".to_owned())
+                Err("its target is not an older object version".to_owned())
             }
             Mutation::Annotated { row, .. }
                 if row.original.is_none() && row.version.stamp().is_some_and(|stamp| stamp != row.stamp) =>

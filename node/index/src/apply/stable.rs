@@ -1,10 +1,10 @@
 //! Releases data that is not needed once every member has it (reclaim-after-all-members, concurrency-without-clocks):
 //! tombstones, and the cursors that rows keep to detect concurrency.
 //!
-//! The logs determine which rows are due. Their entries are in the order of their stamps, so one pass over each
-//! origin's log finds every row once, and a write costs nothing extra for its later release. Superseded rows need no
-//! pass: they are sorted in the order in which stable-data passes them, and `queries::reclaimable` reads them up to
-//! stable-data. This module removes no bytes and no log entries: `reclaim` does.
+//! The logs determine which rows are due. Their entries are in stamp order, so one pass over each origin's log finds
+//! every row once, and writes need no extra bookkeeping. Superseded rows need no pass: they are sorted by stamp, and
+//! `queries::reclaimable` reads them up to the stable-data time. This module removes no bytes and no log entries:
+//! `reclaim` does.
 //!
 //! Invariants: nothing is released above the committed stable times; a row that was changed again is released only by
 //! the entry of its latest change; one command releases a bounded number of rows.
@@ -57,8 +57,8 @@ enum Target {
 impl<P: Plant> Apply<'_, '_, P> {
     /// Adopts the stable times and releases the rows that they have passed. Returns true if more is due.
     ///
-    /// A partition that merges copied rows releases nothing: the source's view may be older than a local tombstone.
-    /// Without that tombstone, the deleted key would reappear (absence-is-merged).
+    /// A partition releases nothing while it merges copied rows. A copied row may be older than a local tombstone, and
+    /// without that tombstone the deleted key would reappear (absence-is-merged).
     pub(super) fn stable(&mut self, times: StableTimes) -> Result<bool, MachineError> {
         let copy = queries::copy_row(self.view)?;
         if copy.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
@@ -129,7 +129,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     /// Releases the version in an object's row, if the row still has this stamp.
     pub(super) fn release_version(&mut self, stamp: Stamp, place: Vec<u8>) -> Result<(), MachineError> {
         let found = match queries::place_and_version(self.view, place) {
-            Err(IndexError::Row { .. }) => None, // damaged: a comparison with another datacenter replaces it
+            // Skip a damaged row. A comparison with another datacenter will replace it.
+            Err(IndexError::Row { .. }) => None,
             found => found?,
         };
         let Some((place, mut version)) = found else { return Ok(()) };
@@ -137,7 +138,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(());
         }
         if version.is_removal_during_import() {
-            return Ok(()); // the import would restore a version that a client removed (import-yields)
+            // Keep the tombstone. Without it, the import would restore a version that a client removed (import-yields).
+            return Ok(());
         }
         if version.kind == VersionKind::Tombstone {
             self.view.delete(place);
@@ -173,7 +175,8 @@ pub(super) fn removed_row(entry: &LogEntry) -> Option<Vec<u8>> {
 
 fn target(entry: &LogEntry) -> Target {
     if entry.cursors.is_empty() && Mutation::is_lasting(&entry.mutation) {
-        return Target::Nothing; // its row is kept, and has no cursors
+        // There is nothing to release: the entry's row is permanent and has no cursors.
+        return Target::Nothing;
     }
     // A log only contains entries whose mutations could be decoded when they were applied.
     match Mutation::decode(&entry.mutation) {

@@ -1,9 +1,11 @@
 //! Merges rows and keeps the superseded ones.
 //!
-//! Invariants: the losing row is kept completely in the reclaim queue, under the stamp that superseded it
-//! (reclaim-after-all-members), even if it lost on arrival: if the winner's bytes are lost with their datacenter, the
-//! key falls back to it. Each concurrent loser is recorded (concurrency-without-clocks). A part moves from its upload
-//! either to the queue or to an object, never to both.
+//! Invariants:
+//! - The losing row is kept whole in the reclaim queue, under the stamp that superseded it (reclaim-after-all-members).
+//!   This holds even if it lost on arrival, because the key falls back to it if the winner's bytes are lost with their
+//!   datacenter.
+//! - Each loser of concurrent writes is recorded as a conflict (concurrency-without-clocks).
+//! - A part moves from its upload either to the queue or to an object, never to both.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp, UploadId};
 
@@ -54,7 +56,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             (Merge::Existing { concurrent }, Some(existing)) => (existing, incoming, concurrent),
             (Merge::Existing { .. }, None) => unreachable!("a missing row can't win a merge"),
         };
-        // A version with its own id is removed only by that id, so the client had seen it: no write was lost.
+        // Only null versions can conflict. A version with its own id is removed only by a client that names that id, so
+        // no write is lost.
         if concurrent && winner.version == VersionId::Null {
             let lost = match &loser.kind {
                 VersionKind::Object(body) => LostWrite::Object { size: body.size, etag: body.etag.clone() },
@@ -82,7 +85,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         let tombstone = keys::tombstone(&row);
         let is_separate = version.kind == VersionKind::Tombstone && self.view.get(keys::SEPARATE_TOMBSTONES)?.is_some();
         let (to, other) = if is_separate { (tombstone, row) } else { (row, tombstone) };
-        // Only a tombstone can be in either row.
+        // Find out whether the replaced version is stored under the other key. A tombstone can be under either key; any
+        // other version is always in the normal row.
         let is_in_other = match replaced.map(|replaced| replaced.kind == VersionKind::Tombstone) {
             None => false,
             Some(true) => self.view.get(&other)?.is_some(),
@@ -116,10 +120,11 @@ impl<P: Plant> Apply<'_, '_, P> {
         mut loser: ObjectVersion,
     ) {
         if *winner == VersionKind::Tombstone && loser.kind == VersionKind::Tombstone {
-            return; // it has no bytes, and neither has the newer tombstone, so no fallback is needed
+            // A tombstone that loses to another one is not queued: it has no bytes, and no fall-back needs it.
+            return;
         }
-        // A request was applied twice (retry-under-request-id), so both versions have the same chunks. The chunks must
-        // stay until the second version is superseded. The first version is queued without them, because a fall-back
+        // If a request was applied twice (retry-under-request-id), both versions have the same chunks, which must stay
+        // while the winner lives. So the loser is queued without its chunks. It is still queued, because a fall-back
         // finds earlier versions through it.
         if let (VersionKind::Object(winner), VersionKind::Object(body)) = (winner, &mut loser.kind)
             && winner.chunks == body.chunks
@@ -143,7 +148,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(row, ReclaimRow::Part { upload, number, part }.to_record());
     }
 
-    /// `key` is empty for a bucket's own row.
+    /// Records a conflict, and drops the oldest ones above `CONFLICTS_KEPT_MAX`. `key` is empty for a bucket's own row.
     pub(super) fn record_conflict(
         &mut self,
         bucket: BucketId,

@@ -76,7 +76,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         let row = keys::part(bucket, key, upload, number);
         let replaced: Option<Part> = queries::read(self.view, &row)?;
         self.part_replaced(bucket, &row, replaced.as_ref().map(|part| part.size), Some(part.size))?;
-        // The chunks are the same if a request is applied twice (retry-under-request-id). They stay in use.
+        // Queue the replaced part only if its chunks differ. A request that is applied twice has the same chunks, which
+        // are still in use (retry-under-request-id).
         if let Some(replaced) = replaced.filter(|replaced| replaced.chunks != part.chunks) {
             self.queue_part(stamp, bucket, key, upload, number, replaced);
         }
@@ -132,7 +133,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(response)
     }
 
-    /// A write freeze does not block an abort, because it adds nothing to the bucket.
+    /// Aborts an upload. A write freeze does not block this, because an abort adds nothing to the bucket.
     pub(super) fn abort_upload(
         &mut self,
         stamp: Stamp,

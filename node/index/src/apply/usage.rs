@@ -15,7 +15,8 @@ use crate::queries;
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind};
 use crate::usage::{Counted, Stored, Usage, bucket_usage, count_rows, counted_below};
 
-/// Most rows that one command counts: a few milliseconds, in which the partition applies nothing else.
+/// The most rows that one command counts. That takes a few milliseconds, during which the partition applies nothing
+/// else.
 pub const ROWS_COUNTED_MAX: u32 = 1024;
 
 /// The counts that a command has read or changed.
@@ -94,7 +95,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if replaced != version.1 && self.is_counted(row)? {
             replace(&mut self.usage_of(bucket)?.versions, replaced, version.1);
         }
-        // The current object is counted together with the first possible row of its key.
+        // The initial count includes a key's current object once it has passed the key's first possible row, the null
+        // version.
         if current.0 != current.1 && self.is_counted(&keys::object_null(bucket, key))? {
             replace(&mut self.usage_of(bucket)?.objects, current.0, current.1);
         }

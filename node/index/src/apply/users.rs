@@ -80,8 +80,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             UserChange::ResealAccessKey { access_key, from, to } => match row.access_keys.get_mut(&access_key) {
                 Some(Register { value: Some(key), changed }) if key.secret_key == from => {
                     key.secret_key = to;
-                    // The new stamp directly follows that of the replaced value, so a real change that another
-                    // datacenter makes at the same time is later, and wins.
+                    // Resealing only re-encrypts the secret. Stamp it directly after the replaced value, so that a
+                    // concurrent real change in another datacenter is later and wins.
                     *changed = Stamp::new(changed.timestamp.next(), stamp.datacenter);
                     Ok(())
                 }

@@ -2,11 +2,12 @@
 //! (freeze-bucket-everywhere), or because the bucket's home is another datacenter (home-takes-all-writes). Both are
 //! stored in one row, which every mutation checks.
 //!
-//! Invariants: each attempt to delete a bucket or move its home holds its own freeze, and the bucket is frozen until
-//! all are lifted. Of two homes, the one that the catalog set later wins, in whatever order they arrive. One raft entry
-//! lifts an attempt's freeze and sets the new home, so no mutation is applied in between. A write freeze that is held
-//! by any attempt is marked as open until it is lifted or the bucket is known to be deleted, so that a search for
-//! abandoned write freezes does not have to read all old ones.
+//! Invariants:
+//! - Each attempt to delete a bucket or move its home holds its own freeze. The bucket is frozen until all are lifted.
+//! - Of two homes, the one that the catalog set later wins, in whatever order they arrive.
+//! - One raft entry lifts an attempt's freeze and sets the new home, so no mutation is applied in between.
+//! - A held freeze is marked as open until it is lifted or the bucket is known to be deleted. So a search for abandoned
+//!   freezes does not have to read the permanent freezes of deleted buckets.
 
 use meridian_types::{BucketId, Plant, Planted};
 

@@ -188,7 +188,7 @@ fn renames_have_fixed_bytes() {
     let found = operations.map(|operation| {
         let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
         assert_eq!(Command::decode(&command.encode()).unwrap(), command);
-        hex::encode(&command.encode()[21..]) // after the request and its stamp
+        hex::encode(&command.encode()[21..]) // skip the request id and the stamp
     });
     assert_eq!(found, GOLDEN_RENAMES);
     let row = Box::new(self::version(stamp(200, 254), 0, &[(1, 7)], VersionKind::Tombstone));
@@ -232,7 +232,7 @@ fn old_names_have_fixed_bytes() {
     let [take, remove] = operations.map(|operation| {
         let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
         assert_eq!(Command::decode(&command.encode()).unwrap(), command);
-        hex::encode(&command.encode()[21..]) // after the request and its stamp
+        hex::encode(&command.encode()[21..]) // skip the request id and the stamp
     });
     let forget = hex::encode(Command::ForgetRenames { stamps: vec![stamp(300, 1)] }.encode());
     assert_eq!([hex::encode(renamed.encode()), take, remove, forget], GOLDEN_OLD_NAMES);

@@ -1,5 +1,5 @@
-//! Datacenters that have exchanged their logs in part are compared: no change in transit is reported, and every row
-//! that was changed outside `apply` is found and corrected.
+//! Compares datacenters that have exchanged only part of their logs. No change in transit may be reported. Every row
+//! that was changed outside `apply` must be found and corrected.
 
 use meridian_replicator::StableTimes;
 use meridian_types::Sound;
@@ -179,7 +179,8 @@ proptest! {
         let row = place.get(&rows).clone();
         let intact = groups[0].kv.get(&row).unwrap().unwrap();
         if ObjectVersion::decode(&intact).unwrap().kind == VersionKind::Tombstone {
-            return Ok(()); // it may be settled, and then nothing is missing
+            // Skip tombstones: a settled one may be removed without causing a difference.
+            return Ok(());
         }
         spoil(&mut groups[0], &row, how);
         // Each datacenter finds the same row, and the same datacenter is wrong.
@@ -260,7 +261,7 @@ fn a_settled_delete_is_not_undone_by_a_late_correction() {
     there.propose(delete("a"));
     let settled = there.greatest();
     there.apply(&Command::Stable(StableTimes { meta: settled, data: settled, settled }));
-    assert_eq!(there.row("a"), None, "the tombstone is removed");
+    assert_eq!(there.row("a"), None, "the tombstone must be removed");
     correct(&mut there, vec![correction]);
     assert_eq!(version_row(&there.kv, BUCKET, &key("a"), VersionId::Null).unwrap(), None);
 }

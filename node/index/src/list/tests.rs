@@ -12,8 +12,8 @@ use crate::kv::{KvError, KvRead, MemoryKv, Visit, WriteSet};
 use crate::rows::{ObjectVersion, VersionId, VersionKind};
 use crate::testing::{BUCKET, body, key, stamp, version};
 
-/// Pieces of keys, prefixes, delimiters and markers: bytes next to those of the row format, the last code points,
-/// delimiters that overlap themselves.
+/// Pieces of keys, prefixes, delimiters and markers. They cover edge cases: bytes close to the separators of the row
+/// format, the highest code points, and delimiters that overlap themselves.
 const PIECES: [&str; 10] = ["a", "b", "/", "//", "\u{1}", "\u{2}", "é", "\u{ff}", "\u{10ffff}", "\u{7f}"];
 
 fn text(pieces_max: usize) -> impl Strategy<Value = String> {

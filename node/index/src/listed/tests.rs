@@ -1,4 +1,4 @@
-//! Compares the start of a row with the whole row.
+//! Checks that decoding only the listed fields of a row gives the same values as decoding the whole row.
 
 use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
 
@@ -107,7 +107,7 @@ proptest! {
             | (ListedKind::Tombstone, VersionKind::Tombstone) => {}
             (_, whole) => panic!("{whole:?} is listed as another kind"),
         }
-        // Damage anywhere is detected, including after the start.
+        // Damage is detected anywhere in the row, even in fields that a listing does not decode.
         let mut damaged = row;
         let bit = flip.index(damaged.len() * 8);
         damaged[bit / 8] ^= 1 << (bit % 8);

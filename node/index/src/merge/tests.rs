@@ -1,4 +1,4 @@
-//! The algebraic laws of the joins, and which writes count as concurrent.
+//! Tests that merges are commutative, associative and idempotent, and which writes count as concurrent.
 
 use meridian_types::{BucketId, BucketName, Sound, Stamp};
 use proptest::prelude::{Just, Strategy, prop_assert_eq, prop_oneof, proptest};
@@ -12,7 +12,7 @@ use crate::rows::{ObjectVersion, Original, VersionKind};
 use crate::testing::{body, place, seen, stamp, version};
 use crate::user_rows::{AccessKey, GroupRow, Profile, Register, Registers, Secret, UserRow, UserState};
 
-/// A mutation is a function of its stamp, because stamps are unique.
+/// Derives each version from its stamp. Real stamps are unique, so equal stamps must give equal versions.
 fn any_version() -> impl Strategy<Value = ObjectVersion> {
     (1u64..6, 1u8..4).prop_map(|(raw, dc)| {
         let number = raw * 10 + u64::from(dc);
@@ -103,12 +103,13 @@ fn changes_of(updated: Stamp) -> std::collections::BTreeMap<SettingName, Setting
     let change = SettingStamp { stamp: updated, origin: place(raw), cursors: seen(&[]) };
     let mut names = vec![SettingName::Versioning, SettingName::Code];
     if raw.is_multiple_of(3) || raw.is_multiple_of(5) {
-        names.push(SettingName::Document(DocumentKind::Policy)); // the change with stamp 5 removed it
+        // If `raw` is not a multiple of 3, the settings have no policy, so this change is a removal.
+        names.push(SettingName::Document(DocumentKind::Policy));
     }
     names.into_iter().map(|name| (name, change.clone())).collect()
 }
 
-/// Without log positions, which do not follow from the stamps in these generated rows.
+/// Merges two buckets and normalizes the log positions, which the generated rows do not derive from their stamps.
 fn join_buckets(existing: StoredBucket, incoming: &StoredBucket) -> StoredBucket {
     let mut merged = merge_bucket(Some(&existing), incoming).merged;
     (merged.origin, merged.cursors) = (place(merged.row.updated.timestamp.raw()), seen(&[]));

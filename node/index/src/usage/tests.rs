@@ -120,7 +120,7 @@ fn run(seed: u64) -> u64 {
     for group in &mut groups {
         while group.apply(&Command::CountUsage { rows_max: 3 }) == (Response::Stable { more: true }) {}
         assert_eq!(queries::is_usage_counted(&group.kv), Ok(true));
-        // Tombstones are removed at their stable time, which changes nothing.
+        // Removing the tombstones at their stable time must not change the counts.
         let at = group.greatest();
         group.apply(&Command::Stable(StableTimes { meta: at, data: at, settled: at }));
         assert_eq!(queries::miscounted(&group.kv), Ok(None), "seed {seed}");
@@ -153,7 +153,7 @@ fn a_partition_of_an_earlier_release_is_counted_in_bounded_steps() {
     assert_eq!((usage.objects, usage.versions.count), (Stored { count: 4, bytes: 4010 }, 8));
     let before = group.kv.clone();
     assert_eq!(group.apply(&Command::CountUsage { rows_max: 3 }), Response::Stable { more: false });
-    assert_eq!(group.kv, before, "counting again changes nothing");
+    assert_eq!(group.kv, before, "counting again changed the rows");
 }
 
 #[test]

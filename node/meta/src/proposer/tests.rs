@@ -127,7 +127,7 @@ async fn no_proposal_is_stamped_before_the_node_serves() {
     let mut served_first = false;
     match fixture.put("early").await {
         Err(MetaError::NotLeader { .. }) => assert_eq!(fixture.clock.last(), before, "a refused put took a stamp"),
-        Ok(_) => served_first = true, // the election was over
+        Ok(_) => served_first = true, // the election finished before this put
         Err(other) => panic!("{other:?}"),
     }
     fixture.serving().await;
@@ -140,7 +140,8 @@ async fn no_proposal_is_stamped_before_the_node_serves() {
 async fn proposals_of_cancelled_callers_are_not_stamped() {
     let fixture = Fixture::new().await;
     fixture.serving().await;
-    drop(fixture.enqueue("gone")); // the proposer has not run in between, because there is only one thread
+    // The runtime has one thread, so the caller cancels before the proposer can run.
+    drop(fixture.enqueue("gone"));
     fixture.put("here").await.unwrap();
     assert_eq!(fixture.log().len(), 1);
     fixture.end().await;

@@ -1,4 +1,4 @@
-//! Partitions of a datacenter whose nodes change, each node with a store, a clock and a gRPC server of its own.
+//! Tests that partitions move as nodes join and leave a datacenter. Each node has its own store, clock and gRPC server.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -129,7 +129,7 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
     }
 
     let is_stopped = Arc::new(AtomicBool::new(false));
-    // Node 2 is about to leave, and no longer accepts requests.
+    // Node 2 is about to leave, so the writers use only nodes 1 and 3.
     let metas = vec![nodes[0].meta.clone(), nodes[2].meta.clone()];
     let writers: Vec<_> =
         (0..16).map(|writer| tokio::spawn(write(metas.clone(), writer, is_stopped.clone()))).collect();

@@ -1,4 +1,4 @@
-//! The real stack of one node under `Meta`: RocksDB in its own directory, single-voter raft, the machine's clock.
+//! Test fixture: `Meta` on one node, with RocksDB in its own directory, single-voter raft and the system clock.
 
 use std::collections::BTreeSet;
 use std::path::Path;

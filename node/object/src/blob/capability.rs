@@ -5,17 +5,17 @@
 //! token  = "1." expiry in hex seconds "." hex of MAC("token", volume, first key, cookie, expiry)
 //! ```
 //!
-//! Needle keys are assigned in rows. A row is a range of consecutive keys whose length is a power of two. A client
-//! requests `count` fids and gets the first; the others are `FID_1`, `FID_2` and so on, with the same cookie. Both MACs
-//! are HMAC-SHA256 under separate keys, derived from the cluster key.
+//! Needle keys are assigned in rows. Here, a row is a range of consecutive keys whose length is a power of two. A
+//! client requests `count` fids and gets the first. The others are `FID_1`, `FID_2` and so on, with the same cookie.
+//! Both MACs are HMAC-SHA256 under separate keys, derived from the cluster key.
 //!
-//! New cookies are made under the version of the cluster key in use. Clients store fids for ever, so cookies of older
-//! versions stay valid, even after the version is retired. A token is valid for some minutes, even if its key version
-//! is replaced meanwhile. Neither a cookie nor a token names its key version, so a node that may not know all versions
-//! can't refuse a fid definitively.
+//! New cookies use the current version of the cluster key. Clients store fids for ever, so cookies of older versions
+//! stay valid, even after the version is retired. A token is valid for some minutes, even if its key version is
+//! replaced meanwhile. Neither a cookie nor a token names its key version. So a node that may be missing a version
+//! reports `Unavailable` instead of rejecting an unknown fid.
 //!
-//! Invariants: a cookie can only be guessed by chance, for reading and for writing; a fid beyond the end of its row is
-//! invalid; MACs are compared in constant time.
+//! Invariants: without the key, a valid cookie can only be guessed, whether for reading or for writing. A fid beyond
+//! the end of its row is invalid. MACs are compared in constant time.
 
 use std::sync::Arc;
 
@@ -302,7 +302,7 @@ mod tests {
         let retired = RetiredKey { version: 0, blob_ids: version(0, None).key.blob_id_key() };
         keys.replace(version(1, None), [], [retired]);
         assert!(capabilities.is_ours(at(old, 0)) && capabilities.is_ours(at(new, 0)));
-        assert!(!capabilities.is_valid(at(old, 0), &token, 0), "a retired key allows no writes");
+        assert!(!capabilities.is_valid(at(old, 0), &token, 0), "a token of a retired key was accepted");
     }
 
     #[test]
@@ -310,7 +310,7 @@ mod tests {
         let (first, now) = (row(4), 1_000_000);
         let granted = of_cluster(1).token(first, 2_000);
         assert!(of_cluster(1).is_valid(at(first, 3), &granted, now));
-        assert!(!of_cluster(1).is_valid(at(first, 0), &granted, 2_000_000), "expired");
+        assert!(!of_cluster(1).is_valid(at(first, 0), &granted, 2_000_000), "an expired token was accepted");
         assert!(!of_cluster(2).is_valid(at(first, 0), &granted, now), "the token of another cluster was accepted");
         assert!(!of_cluster(1).is_valid(at(row(1), 0), &granted, now), "the token of another row was accepted");
         let later = granted.replacen("1.7d0.", "1.ffff.", 1);

@@ -1,7 +1,7 @@
 //! Deletes a blob durably in the datacenter that owns its volume. The other datacenters fetch the deletes of the
 //! volumes that they mirror, within about a second or as soon as they are connected again.
 //!
-//! Invariant: success means that the owner's delete journals contain the blob on every replica.
+//! Invariant: success means that every replica in the owning datacenter has the blob in its delete journal.
 
 use super::{BlobAddress, BlobError};
 use crate::{Objects, RemoteError};

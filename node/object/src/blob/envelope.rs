@@ -1,4 +1,4 @@
-//! The head before a blob's data, inside its needle: docs/formats/blob.md.
+//! The header ("head") that precedes a blob's data inside its needle. See docs/formats/blob.md.
 //!
 //! ```text
 //!    0  magic     "Mb"

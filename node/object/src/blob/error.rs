@@ -18,13 +18,13 @@ pub enum BlobError {
         "volume {volume} belongs to datacenter {datacenter}: write there, or request another fid from /dir/assign here"
     )]
     OtherDatacenter { volume: u32, datacenter: DatacenterId },
-    #[error("the fid names other bytes already; request another one from /dir/assign")]
+    #[error("this fid already stores different content; request a new fid from /dir/assign")]
     Exists,
-    #[error("a blob has at most {size_max} bytes; store larger ones as files or by S3")]
+    #[error("a blob may have at most {size_max} bytes; store larger data as a file or an S3 object")]
     TooLarge { size_max: usize },
-    #[error("the body has {received} bytes of {expected}")]
+    #[error("the body has {received} bytes, but {expected} were announced")]
     Incomplete { expected: u64, received: u64 },
-    #[error("the body broke off")]
+    #[error("the request body was interrupted")]
     Body(#[source] StreamError),
     #[error("Content-MD5 does not match the body")]
     BadDigest,
@@ -57,10 +57,11 @@ impl From<ControlError> for BlobError {
         match error {
             ControlError::Placement(error) => Self::Impossible(error.to_string()),
             ControlError::Refused(Refusal::TooManyTtls) => Self::Impossible(format!(
-                "{TTLS_MAX} other values of ttl are in use: choose one of them, or give the ttl only with the write"
+                "the limit of {TTLS_MAX} different ttl values is reached: use an existing value, or set the ttl on \
+                 the write instead of the assignment"
             )),
             error => {
-                tracing::error!(%error, "no volume for a blob");
+                tracing::error!(%error, "could not lease a volume for a blob");
                 Self::Unavailable("no volume accepts writes now".to_owned())
             }
         }

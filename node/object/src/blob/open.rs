@@ -1,8 +1,8 @@
 //! Reads a blob: one read for its head and first bytes, from this node if possible, and a stream for the rest.
 //!
-//! Invariants: all data is verified; a fid of another datacenter's volume is looked up there too before it is reported
-//! as not found; an expired blob is not found; the bytes of the first read count towards the transfer memory until
-//! their reader drops them.
+//! Invariants: all data is verified. If a fid belongs to another datacenter, that datacenter is asked before the blob
+//! is reported as not found. An expired blob is reported as not found. The bytes of the first read count towards the
+//! transfer memory limit until their reader drops them.
 
 use std::ops::Range;
 
@@ -61,7 +61,8 @@ impl Objects {
         let mut permit = self.inner.memory.small(FIRST_READ_SIZE as usize).await?;
         let (bytes, needle_size) = self.read_first(fid).await?;
         trim(&mut permit, bytes.len());
-        let head = Head::decode(&bytes).ok_or(BlobError::NotFound)?; // a chunk of an object
+        // A needle without a blob head is an object's chunk, and must not be served as a blob.
+        let head = Head::decode(&bytes).ok_or(BlobError::NotFound)?;
         if head.expires_unix_ms != 0 && head.expires_unix_ms <= self.inner.now_unix_ms() {
             return Err(BlobError::NotFound);
         }
@@ -84,7 +85,7 @@ impl Objects {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
-        // The owner's response is final; a mirror may only be behind.
+        // Only the datacenter that owns the volume can report a blob as missing. A mirror may just be lagging.
         if fid.volume.datacenter() == self.datacenter()
             && (error.is_no_such_needle() || inner.control.volume(fid.volume).is_none())
         {

@@ -98,8 +98,8 @@ impl Objects {
         Ok(vec![control.mirror_node(volume).unwrap_or_else(|| self.node_id())])
     }
 
-    /// Creates a volume with this replica code on this node, unless it has an open one. Returns the number of open
-    /// ones.
+    /// Creates a volume with this replica code on this node, unless the node already has an open one. Returns the
+    /// number of such open volumes.
     ///
     /// # Errors
     /// `Impossible` names what is missing for the code; `Unavailable`.

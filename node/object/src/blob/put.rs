@@ -94,7 +94,8 @@ impl Objects {
         let outcome = BlobOutcome { size: (bytes.len() - head_size) as u64, etag: etag(checksum) };
         let appended = self.append(fid, bytes, permit, outcome).await;
         if head.expires_unix_ms > 0 && self.inner.control.volume_expiry(fid.volume).is_none() {
-            self.inner.replicas.write_is_unknown(fid.volume); // the search for unused needles deletes expired blobs
+            // Trigger the search for unused needles in this volume, which deletes the blob after it expires.
+            self.inner.replicas.write_is_unknown(fid.volume);
         }
         appended
     }
@@ -114,7 +115,7 @@ impl Objects {
         let ttl_ms = ttl_ms.or(expiry.map(|expiry| expiry.ttl_ms));
         match (expiry, ttl_ms) {
             (Some(expiry), Some(ttl_ms)) if ttl_ms > expiry.ttl_ms => {
-                let reason = "it is longer than the one that the fid was assigned for".to_owned();
+                let reason = "it exceeds the ttl that the fid was assigned with".to_owned();
                 Err(BlobError::InvalidArgument { argument: "ttl", reason })
             }
             (Some(expiry), Some(ttl_ms)) if !expiry.takes(ttl_ms, Timestamp::from_unix_ms(now_unix_ms)) => {
@@ -167,7 +168,9 @@ impl Objects {
             return Err(BlobError::TooLarge { size_max: BLOB_SIZE_MAX });
         }
         let needle_size = head.size() + room as usize;
-        self.inner.remote.before_append(needle_size).await; // before its memory is reserved, as for objects
+        // Apply replication backpressure before reserving memory, so that a waiting write does not hold memory that
+        // reads need.
+        self.inner.remote.before_append(needle_size).await;
         let body = stream::once(std::future::ready(Ok(Bytes::from(head.encode())))).chain(body);
         let mut body = Incoming::new(body.boxed(), None, 1);
         let Gathered { bytes, permit } = body.gather(&self.inner, needle_size).await.map_err(broken)?;
@@ -207,6 +210,6 @@ async fn check_digests(data: Bytes, md5: Option<[u8; 16]>, sha256: Option<[u8; 3
     match agree {
         Ok(true) => Ok(()),
         Ok(false) => Err(BlobError::BadDigest),
-        Err(error) => Err(BlobError::Unavailable(format!("digesting ended early: {error}"))),
+        Err(error) => Err(BlobError::Unavailable(format!("the checksum task failed: {error}"))),
     }
 }

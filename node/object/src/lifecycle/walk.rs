@@ -1,9 +1,9 @@
 //! Evaluates lifecycle rules over the versions of keys in the order of a listing: by key, and within a key the newest
 //! first. It decides about each version once it knows its neighbours, also across pages.
 //!
-//! Invariants: the result depends only on the versions and the clock passed in; a lone delete marker is removed only
-//! when every datacenter has everything that is older, because an older version still in transit would become visible
-//! again.
+//! Invariants: the result depends only on the versions and the clock passed in. A delete marker without older versions
+//! is removed only when every datacenter has all earlier writes. Otherwise an older version that is still in transit
+//! would become visible.
 
 use meridian_index::VersionId;
 use meridian_types::{DatacenterId, Stamp, Timestamp};
@@ -58,7 +58,7 @@ pub(crate) enum Action {
 #[derive(Debug, Default)]
 pub(crate) struct KeyWalk {
     key: String,
-    /// When the previous version in the listing, of the same key, was written: since then this one is noncurrent.
+    /// The write time of the next newer version of this key. The version being visited has been noncurrent since then.
     newer_unix_ms: Option<u64>,
     /// The number of noncurrent versions of the key so far.
     noncurrent: u32,
@@ -73,7 +73,8 @@ impl KeyWalk {
             self.end(actions);
             *self = Self { key: seen.key.clone(), ..Self::default() };
         }
-        self.lone = None; // an older version follows
+        // If the previous version was a delete marker of this key, this older version means that it must stay.
+        self.lone = None;
         let newer_unix_ms = self.newer_unix_ms.replace(seen.modified_ms);
         match (seen.is_latest, newer_unix_ms) {
             (true, _) => self.visit_current(seen, rules, clock, actions),
@@ -257,7 +258,7 @@ mod tests {
         assert_eq!(walk(&versions, &expiring(2), clock(4)), ["remove a 2"], "markers also expire by age");
         assert!(walk(&versions, &expiring(2), clock(3)).is_empty());
         let behind = Clock { everywhere: Timestamp::from_unix_ms(BASE + DAY), ..clock(3) };
-        assert!(walk(&versions, &lone, behind).is_empty(), "an older version may be in transit");
+        assert!(walk(&versions, &lone, behind).is_empty(), "the marker was removed too early");
     }
 
     #[test]

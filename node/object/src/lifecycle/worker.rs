@@ -1,9 +1,10 @@
 //! The background task that applies lifecycle rules in this datacenter: it reads the rows of each bucket with rules, in
 //! pages, for each partition that this node leads.
 //!
-//! Each decision becomes an ordinary mutation that names the version it saw. A newer write, a lock or a bucket's
-//! deletion makes it fail, so nothing is lost. Limits: `PAGE_ROWS` rows at a time, `ACTIONS_IN_FLIGHT_MAX` mutations at
-//! a time, a pause after each page. A round that is interrupted by a change of leader starts over at the next interval.
+//! Each decision becomes an ordinary mutation, conditional on the version that was read. It fails after a newer write,
+//! a lock or the bucket's deletion, so nothing is lost. The task reads `PAGE_ROWS` rows at a time, runs at most
+//! `ACTIONS_IN_FLIGHT_MAX` mutations at a time, and pauses after each page. A round that is interrupted by a change of
+//! leader starts over at the next interval.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ const PAGE_ROWS: usize = 1000;
 const ACTIONS_IN_FLIGHT_MAX: usize = 16;
 /// The pause after each page: at most 50,000 rows per second are read.
 const PAGE_PAUSE: Duration = Duration::from_millis(20);
-/// The number of rounds per day; the interval is kept within these bounds.
+/// The number of rounds per day. The resulting interval is clamped to `INTERVAL_MIN..=INTERVAL_MAX`.
 const ROUNDS_IN_DAY: u32 = 24;
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -138,7 +139,9 @@ impl Worker<'_> {
         let rows = on_blocking_thread(move || queries::buckets(&view).map_err(index_error)).await?;
         let with_rules = rows.into_iter().filter_map(|row| {
             if is_importing(&row) {
-                return None; // the old store applies its rules, and the import would restore removed objects
+                // Skip the bucket during an import. The source applies its own rules, and the import would restore
+                // objects removed here.
+                return None;
             }
             let rules = row.settings.document(DocumentKind::Lifecycle).map(|text| (self.config.parse)(text));
             let rules = rules.unwrap_or_default();
@@ -155,7 +158,8 @@ impl Worker<'_> {
     ) -> Result<(), ObjectError> {
         let prefix = if has_expiring(bucket) { String::new() } else { common_prefix(rules) };
         if bucket.settings.home.is_some_and(|home| home != self.inner.config.datacenter) {
-            return self.abort_uploads(partition, bucket, rules, &prefix).await; // home-takes-all-writes
+            // Only the bucket's home may delete objects (home-takes-all-writes). Local uploads are still aborted here.
+            return self.abort_uploads(partition, bucket, rules, &prefix).await;
         }
         let mut query = VersionListQuery { prefix: prefix.clone(), delimiter: None, after: None, limit: PAGE_ROWS };
         let mut walk = KeyWalk::default();
@@ -176,7 +180,8 @@ impl Worker<'_> {
                 None => break,
             }
             if !self.inner.meta.serving(partition) {
-                return Ok(()); // the new leader continues
+                // This node is no longer the leader. The new leader scans the partition in its next round.
+                return Ok(());
             }
         }
         self.abort_uploads(partition, bucket, rules, &prefix).await
@@ -217,7 +222,7 @@ impl Worker<'_> {
             let proposed = self.inner.propose(partition, operation, Timestamp::ZERO).await;
             match proposed.outcome? {
                 Outcome::Deleted { .. } => counter(self.counts).fetch_add(1, Ordering::Relaxed),
-                // A newer write, a lock, a deletion of the bucket: the version stays.
+                // The version stays, because of a newer write, a lock or the bucket's deletion.
                 _ => self.counts.refused.fetch_add(1, Ordering::Relaxed),
             };
             Ok(())

@@ -1,4 +1,4 @@
-//! Pages of two stores are merged into one.
+//! Tests the merging of a local listing page with a page of the old store, from which a bucket is being imported.
 
 use meridian_index::imported_place;
 use meridian_types::{DatacenterId, Timestamp};
@@ -43,7 +43,7 @@ fn a_page_shows_what_clients_wrote_and_what_has_not_arrived() {
     let here = page([entry("a", None), entry("b", Some(5)), entry("c", Some(5))], &["x/"], None);
     let there = page([entry("a", Some(9)), entry("b", Some(9)), entry("c", Some(5))], &["x/", "y/"], None);
     let merged = merge_pages(here, there, 10);
-    assert_eq!(keys(&merged), [("a", 0), ("b", 9), ("c", 5)], "b has changed at the old store");
+    assert_eq!(keys(&merged), [("a", 0), ("b", 9), ("c", 5)], "the old store's newer b must win");
     assert_eq!((merged.common_prefixes.len(), merged.truncated, merged.next), (2, false, None));
 }
 
@@ -52,7 +52,7 @@ fn a_page_ends_where_the_shorter_of_the_two_does() {
     let here = || page([entry("a", None), entry("c", None)], &[], Some("c"));
     let there = || page([entry("b", Some(1)), entry("d", Some(1))], &[], None);
     let merged = merge_pages(here(), there(), 10);
-    assert_eq!(keys(&merged), [("a", 0), ("b", 1), ("c", 0)], "more local keys may precede d");
+    assert_eq!(keys(&merged), [("a", 0), ("b", 1), ("c", 0)], "d must wait for the next page");
     assert_eq!((merged.truncated, merged.next.as_deref()), (true, Some("c")));
     let merged = merge_pages(here(), there(), 2);
     assert_eq!((keys(&merged).len(), merged.truncated, merged.next.as_deref()), (2, true, Some("b")));
@@ -91,5 +91,5 @@ fn versions_of_both_stores_are_in_one_order() {
     assert_eq!(merged.next_version, Some(VersionId::Stamp(imported_place(0, 0))));
     let continued = versions(vec![version("a", 5)], false);
     let merged = merge_version_pages(continued, versions(Vec::new(), false), 10, Some("a"));
-    assert_eq!(seen(&merged), [("a".to_owned(), 5, false)], "its latest version was on the page before");
+    assert_eq!(seen(&merged), [("a".to_owned(), 5, false)], "a continued key must have no latest version");
 }

@@ -1,4 +1,4 @@
-//! Buckets, and the requests of this datacenter to the others, over the real stack.
+//! Tests bucket operations on a real single-node stack, including their requests to simulated other datacenters.
 
 use crate::stack::{PARTITIONS, Stack, collect, delete_item, get_request, here, key, pattern};
 use bytes::Bytes;
@@ -112,7 +112,7 @@ async fn frozen_buckets_reject_mutations() {
     let attempt = WriteFreezeAttempt { datacenter: here(), attempt: RequestId([7; 16]) };
     let report = freeze_bucket(&stack.meta, here(), id, attempt, WriteFreezeStep::Raise).await.unwrap();
     assert!(!report.empty);
-    assert_eq!(report.positions.len(), usize::from(PARTITIONS) + 1, "including the catalog");
+    assert_eq!(report.positions.len(), usize::from(PARTITIONS) + 1, "wrong number of partitions plus catalog");
     let written = partition_of(id, &key("k"), PARTITIONS);
     let of_objects = report.positions.into_iter().filter(|position| !position.partition.is_catalog());
     for WriteFreezePosition { partition, sequence, .. } in of_objects {

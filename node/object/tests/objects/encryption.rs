@@ -54,7 +54,7 @@ fn refusal<T>(result: Result<T, ObjectError>) -> &'static str {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_range_of_an_encrypted_object_is_readable() {
     let directory = tempdir().unwrap();
-    // A budget for one encrypted chunk at a time: a chunk must not wait for itself.
+    // The budget fits only one encrypted chunk. This checks that a chunk does not wait for memory that it holds itself.
     let settings = Settings { chunk_budget_bytes: 2 * CHUNK_SIZE_MAX, ..Settings::default() };
     let stack = Stack::start_with(directory.path(), settings, 1).await;
     let budget = stack.objects.transfer_memory_free_bytes();

@@ -1,5 +1,5 @@
-//! Homes of buckets: the requests of this datacenter to the others before a home is set or moved, over the real stack
-//! (home-takes-all-writes).
+//! Tests setting and moving a bucket's home, the only datacenter that accepts its writes (home-takes-all-writes). This
+//! datacenter is real, and the others are simulated.
 
 use crate::stack::{PARTITIONS, Stack, delete_item, here, key};
 use meridian_index::{Condition, ObjectBody, Operation, Outcome, VersionMode};
@@ -125,7 +125,7 @@ async fn a_bucket_is_created_with_its_home_or_not_created() {
     assert!(matches!(stack.objects.head_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
     *stack.elsewhere.unreachable.lock() = false;
     *stack.elsewhere.reports.lock() = vec![report(true)];
-    // The agreement runs on another task, and its stamps are still noted for the session.
+    // The agreement runs on another task, but its stamps must still reach the request's causal token.
     let trace = RequestTrace::new(Ack::Local);
     let created = stack.objects.traced(&trace).create_bucket(&name, settings(), "owner").await;
     let bucket = created.unwrap().bucket;

@@ -217,7 +217,7 @@ async fn reads_find_what_has_not_arrived() {
 
     fake.is_down.store(true, Ordering::Relaxed);
     assert_eq!(read("small").await.unwrap(), b"small", "an imported object must not need the old store");
-    assert!(matches!(read("missing").await, Err(ObjectError::Unavailable { .. })), "the old store may have the key");
+    assert!(matches!(read("missing").await, Err(ObjectError::Unavailable { .. })), "a miss must be Unavailable");
     stack.put(&bucket, "large", b"client").await.unwrap();
     stack.objects.delete(&bucket, delete_item("small")).await.unwrap();
     assert_eq!(read("large").await.unwrap(), b"client");

@@ -1,5 +1,5 @@
-//! Write freezes whose coordinator failed. The partitions that hold them lift them, but only after they have learned
-//! that the attempt will commit nothing more (freeze-bucket-everywhere).
+//! Tests write freezes whose coordinator failed. A frozen partition lifts its own freeze, but only after it has learned
+//! that the attempt can no longer commit (freeze-bucket-everywhere).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -78,7 +78,7 @@ async fn a_committed_move_is_applied_to_every_partition() {
     let committed = stack.meta.propose(PartitionId::CATALOG, RequestId([8; 16]), operation, Timestamp::ZERO).await;
     assert_eq!(committed.unwrap(), Outcome::BucketUpdated);
     let lifting = keep_lifting(&stack);
-    // Queries the partitions themselves, because the gateway reads the home from the catalog.
+    // Propose directly to the partitions. A normal write would be refused earlier, by the home in the catalog.
     let started = Instant::now();
     for number in 0..=u8::MAX {
         let key = crate::stack::key(&format!("k{number}"));
@@ -113,7 +113,7 @@ async fn a_remote_write_freeze_lasts_until_its_datacenter_reports_the_end() {
     for outcome in [None, Some(WriteFreezeOutcome::Undecided), Some(WriteFreezeOutcome::Deleted)] {
         *stack.elsewhere.outcome.lock() = outcome;
         let (queried, started) = (|| stack.elsewhere.outcomes_queried.load(Ordering::SeqCst), Instant::now());
-        // The third request from here on is sent after the response to the second was processed.
+        // Wait for three queries. The third proves that a response with the new outcome has been processed.
         let until = queried() + 3;
         while queried() < until {
             assert!(started.elapsed() < WAIT, "the outcome is not queried");

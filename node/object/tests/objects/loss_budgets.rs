@@ -19,7 +19,7 @@ fn copy(stack: &Stack, behind_ms: u64, is_reachable: bool) -> Vec<KnownCopy> {
     vec![KnownCopy { durable_through, reported_at: Timestamp::from_unix_ms(now_ms), is_reachable }]
 }
 
-/// A delete has no bytes, so that it needs no mirrors.
+/// Deletes a key and waits for the acknowledgement. A delete is used because it has no bytes, and so needs no mirrors.
 async fn delete(stack: &Stack, bucket: &BucketName) -> Result<(), ObjectError> {
     let trace = RequestTrace::new(Ack::Local);
     stack.objects.traced(&trace).delete(bucket, delete_item("k")).await?;
@@ -38,7 +38,7 @@ async fn writes_wait_for_a_copy_when_the_budget_is_used_up() {
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("guarded").await;
     let refused = stack.objects.set_loss_budget(&bucket, Some(BUDGET)).await;
-    assert!(matches!(refused, Err(ObjectError::InvalidArgument { .. })), "a budget needs a remote copy");
+    assert!(matches!(refused, Err(ObjectError::InvalidArgument { .. })), "a budget was set without a remote copy");
     set(&stack, &bucket, BUDGET).await;
     let events = || std::mem::take(&mut *stack.elsewhere.budget_events.lock());
 

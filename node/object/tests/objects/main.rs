@@ -1,5 +1,5 @@
-//! Objects over real raft groups, volumes and partitions of one node. One binary, because each one takes a minute to
-//! compile.
+//! Tests object operations on the real raft groups, volumes and partitions of one node. All tests share one binary,
+//! because each test binary takes a minute to compile.
 
 mod blob;
 mod buckets;

@@ -76,7 +76,7 @@ async fn acknowledged_writes_survive_a_restart() {
     stack.stop().await;
 }
 
-/// The lifecycle worker reads only marked buckets.
+/// The lifecycle worker looks for expired objects only in marked buckets, so a copy must mark its destination.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_an_object_with_a_time_to_live_marks_its_bucket() {
     let directory = tempdir().unwrap();
@@ -195,7 +195,7 @@ async fn failed_small_bodies_are_never_written_to_disk() {
         let long = PutRequest { length: Some(4), ..put_request(&bucket, "k", b"small") };
         assert!(matches!(stack.objects.put(long).await, Err(ObjectError::BodyTooLong { .. })));
     }
-    // Appends to a volume run in order: leftover data would be before this one.
+    // Appends to a volume run in order. So after this put, any append of a failed body would have finished too.
     stack.put(&bucket, "k", b"again").await.unwrap();
     assert_eq!(written() - before, before - first, "a failed body was written to a volume");
     stack.stop().await;

@@ -27,7 +27,7 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("renamed").await;
-    // Names in all partitions.
+    // Use enough names to cover all partitions.
     for number in 0..12 {
         let (from, to, data) = (format!("from-{number}"), format!("to-{number}"), vec![number; 100_000]);
         let put = stack.put(&bucket, &from, &data).await.unwrap();

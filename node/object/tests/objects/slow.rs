@@ -1,5 +1,5 @@
-//! Slow clients hold a small piece each: chunks of other clients get memory, and slowly uploaded data is stored
-//! normally.
+//! Tests that a slow client holds only a small piece of transfer memory. Other clients must still get memory for their
+//! chunks, and slowly uploaded data must be stored correctly.
 
 use std::time::{Duration, Instant};
 
@@ -81,8 +81,8 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
         send(&sender, begun);
         uploads.push((sender, upload));
     }
-    // Each client has sent most of a chunk. The data without memory is on disk, and half of the memory is free for
-    // others.
+    // Each slow client has sent most of a chunk. Chunks that do not fit in memory are spooled to disk, so half of the
+    // memory must stay free for other clients.
     for number in 0..3 {
         let other = pattern(2 * CHUNK_SIZE_MAX, number);
         let put = tokio::time::timeout(DEADLINE, stack.put(&bucket, "other", &other)).await;

@@ -75,11 +75,11 @@ async fn versions_are_written_read_hidden_and_deleted() {
         }
         after = Some((page.next_key.unwrap(), page.next_version.unwrap()));
     }
-    assert_eq!(paged, seen, "pages of one");
+    assert_eq!(paged, seen, "paging by one version gave another listing");
 
     let removed = stack.objects.delete(&bucket, removal(marker)).await.unwrap();
     assert!(removed.marker && removed.version == Some(marker));
-    assert_eq!(read(&stack, &bucket, None).await.unwrap(), b"two", "removing the marker undeletes");
+    assert_eq!(read(&stack, &bucket, None).await.unwrap(), b"two", "the object must return without its marker");
     for version in &versions {
         assert!(stack.objects.delete(&bucket, removal(*version)).await.unwrap().existed);
         assert!(matches!(read(&stack, &bucket, Some(*version)).await, Err(ObjectError::NoSuchVersion { .. })));
@@ -171,7 +171,7 @@ async fn tags_change_without_rewriting_the_object_and_survive_a_restart() {
     assert!(stack.get(&bucket, "k").await.unwrap() == data);
     stack.put(&bucket, "k", b"new").await.unwrap();
     let info = stack.objects.head(get_request(&bucket, "k")).await.unwrap().info;
-    assert!(info.attributes.tags.is_empty(), "a new object has its own tags");
+    assert!(info.attributes.tags.is_empty(), "the new object inherited the old tags");
     stack.stop().await;
 }
 
@@ -215,7 +215,7 @@ async fn default_retention_applies_to_writes_and_copies() {
     };
     stack.objects.copy(copy).await.unwrap();
     let copied = stack.objects.head(get_request(&plain, "k")).await.unwrap().info;
-    assert_eq!(copied.attributes.retention, None, "locks are not copied");
+    assert_eq!(copied.attributes.retention, None, "the lock was copied");
     let attributes = Attributes { legal_hold: Some(true), ..Attributes::default() };
     let refused = stack.objects.put(PutRequest { attributes, ..put_request(&plain, "k", b"x") }).await;
     assert!(matches!(refused, Err(ObjectError::NoObjectLock)));

@@ -135,7 +135,7 @@ fn bucket_policies_grant_access_and_an_explicit_deny_wins() {
     for (action, need) in [GET, LIST, PUT] {
         assert_eq!(deny.table(action, need), [false; 4], "{action}");
     }
-    assert_eq!(deny.table("s3:DeleteBucketPolicy", Need::Owner), [true, false, false, false], "never locked out");
+    assert_eq!(deny.table("s3:DeleteBucketPolicy", Need::Owner), [true, false, false, false], "owner locked out");
     let admin = UserCaller { admin: true, ..account("root") };
     assert!(deny.is_allowed(Caller::User(&admin), GET.0, GET.1));
 }
@@ -148,7 +148,7 @@ fn public_access_blocks_disable_public_acls_and_policies() {
     let block = PublicAccessBlock { restrict_public_buckets: true, ..PublicAccessBlock::default() };
     let policy = Some(bucket_policy("Allow", json!("*"), "s3:GetObject"));
     let restricted = Case { policy, block, ..Case::default() };
-    assert_eq!(restricted.table(GET.0, GET.1), [true, true, false, false], "the writer owns the object");
+    assert_eq!(restricted.table(GET.0, GET.1), [true, true, false, false], "only the two owners may read");
     let policy = Some(bucket_policy("Allow", json!({ "AWS": "other" }), "s3:GetObject"));
     assert_eq!(Case { policy, block, ..Case::default() }.table(GET.0, GET.1), [false, true, true, false]);
 }
@@ -184,7 +184,7 @@ fn users_need_policies_and_accounts_do_not() {
     assert!(!put(&worker(vec![elsewhere]), &case));
     let deny = identity_policy("Deny", "s3:Put*", "*");
     assert!(!put(&worker(vec![allow.clone(), deny.clone()]), &case));
-    assert!(!put(&UserCaller { policies: vec![deny], ..account("own") }, &case), "a deny binds an account too");
+    assert!(!put(&UserCaller { policies: vec![deny], ..account("own") }, &case), "an account ignored a deny");
     // The bucket policy alone is sufficient within the account, and not across accounts.
     let policy = Some(bucket_policy("Allow", json!("*"), "s3:PutObject"));
     let open = Case { policy, ..Case::default() };
@@ -255,7 +255,7 @@ fn roles_are_matched_by_role_and_session_and_not_as_users() {
         policy: Some(bucket_policy("Allow", json!({ "AWS": "arn:aws:iam::own:role/reader" }), "s3:PutObject")),
         ..Case::default()
     };
-    assert!(!case.is_allowed(Caller::User(&user), PUT.0, PUT.1), "a user of the role's name is not the role");
+    assert!(!case.is_allowed(Caller::User(&user), PUT.0, PUT.1), "a user matched a role of the same name");
 }
 
 #[test]
@@ -309,5 +309,5 @@ fn account_actions_require_permissions_of_users_but_not_of_accounts() {
     let admin = UserCaller { admin: true, ..account("root") };
     assert!(may(&admin, "iam:DeleteUser"));
     let narrowed = UserCaller { session: Some(identity_policy("Allow", "s3:*", "*")), ..admin };
-    assert!(!may(&narrowed, "iam:DeleteUser"), "a session narrows an administrator too");
+    assert!(!may(&narrowed, "iam:DeleteUser"), "the administrator ignored its session policy");
 }

@@ -78,7 +78,7 @@ fn resources_match_the_bucket_with_wildcards_too() {
     }
     let identity = json!({ "Statement": { "Effect": "Allow", "Action": "*", "Resource": "*" } });
     assert!(Policy::parse(&identity.to_string(), DocumentKind::Identity).is_ok());
-    assert!(Policy::parse(&statement(|_| ()).to_string(), DocumentKind::Identity).is_err(), "it names a principal");
+    assert!(Policy::parse(&statement(|_| ()).to_string(), DocumentKind::Identity).is_err(), "Principal was accepted");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Finds out which members a group has committed, and deletes the local replica when this node is no longer a member.
 //!
-//! Invariants: rows are deleted only after the leader has confirmed with a quorum that this node is not a member, at a
-//! moment when the replica had stopped. The rows that the node needs to vote safely after it rejoins are kept.
+//! Invariants: rows are deleted only if, after the replica has stopped, the leader confirms with a quorum that this
+//! node is not a member. The rows that the node needs to vote safely after it rejoins are kept.
 
 use std::sync::Arc;
 

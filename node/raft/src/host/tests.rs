@@ -25,7 +25,7 @@ use crate::{ProposeError, ReadError};
 const GROUP: GroupId = GroupId(16);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Writes each command under the count of commands before it and responds with that count.
+/// A test state machine. It stores each command under its sequence number, and responds with that number.
 struct Journal;
 
 const COUNT_ROW: &[u8] = b"count";
@@ -69,7 +69,7 @@ fn local(node: u32) -> LocalNode {
 fn config(node: u32) -> HostConfig {
     HostConfig {
         heartbeat_ms: 100,
-        // A machine that pauses for a second does not cause a leader change.
+        // The timeouts are long, so that a one-second pause of the test machine does not cause an election.
         election_ms_min: 1500,
         election_ms_max: 3000,
         log_entries_max: 100,
@@ -159,7 +159,7 @@ async fn what_was_answered_survives_a_crash() {
     for command in commands(0..50) {
         propose(&group, command).await.unwrap();
     }
-    // What the disk has at this moment, with no chance to close anything.
+    // Simulate a crash by copying the files while the store is still open.
     for entry in std::fs::read_dir(directory.path()).unwrap() {
         let entry = entry.unwrap();
         std::fs::copy(entry.path(), image.path().join(entry.file_name())).unwrap();
@@ -443,13 +443,15 @@ async fn a_follower_behind_the_log_gets_a_snapshot() {
         cluster.propose(Bytes::from(vec![index as u8; length])).await;
     }
     let leader = cluster.leader().await;
-    purged_above(cluster.nodes[&leader].host.store(), seen).await; // the entries that it needs are gone
+    // Wait until the leader has trimmed the entries that the stopped follower needs.
+    purged_above(cluster.nodes[&leader].host.store(), seen).await;
 
     cluster.start_node(lagging).await;
     cluster.applied_everywhere().await;
     let late = &cluster.nodes[&lagging];
     assert!(journal(&late.group.view()) == journal(&cluster.group(leader).view()));
-    purged_above(late.host.store(), seen).await; // it has not read them from a log
+    // The follower's log begins after those entries, which shows that it got a snapshot.
+    purged_above(late.host.store(), seen).await;
 
     // The snapshot is durable: it survives a restart, and the log continues from it.
     cluster.stop_node(lagging).await;

@@ -1,4 +1,4 @@
-//! Tests of `record`.
+//! Tests the encoding of raft's stored records: golden bytes, round trips and corruption.
 
 use std::collections::BTreeSet;
 

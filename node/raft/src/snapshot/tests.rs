@@ -70,7 +70,7 @@ fn a_state_arrives_whole_however_it_is_cut() {
             }
         };
         installation.finish(|_| ()).unwrap();
-        assert!(rows(&to) == sent, "parts of {size_target}");
+        assert!(rows(&to) == sent, "the rows differ with parts of {size_target} bytes");
     }
 }
 

@@ -1,9 +1,9 @@
-//! Calls between datacenters over a simulated network that cuts, delays and repairs links, in virtual time: the test
+//! Calls between datacenters over a simulated network that cuts, delays and repairs links, in virtual time. The test
 //! uses the production service, the production channel with its TLS, deadlines and keep-alives, and the real boot
 //! requests.
 //!
-//! Only the network causes failures. Checked invariants: a call to a silent peer ends at its deadline, a boot at its
-//! limit; after a repair the same channel works again; silence changes no state.
+//! Only the network causes failures. Checked invariants: a call to a silent peer ends at its deadline; a boot ends at
+//! its time limit; after a repair the same channel works again; silence changes no state.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -85,7 +85,7 @@ fn boot_requests_reach_available_peers_within_their_time_limit() {
         assert_eq!(
             reports.went_back(5, DiskState::Intact).map(|boot| boot.boot_counter),
             Some(5),
-            "dc-c remembers the latest"
+            "the latest boot, which dc-c remembers, was not reported"
         );
 
         turmoil::partition("dc-a", "dc-b");

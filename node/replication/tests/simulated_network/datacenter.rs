@@ -1,5 +1,5 @@
-//! One datacenter of one node: the shipped stack from the object operations down, on a real disk, with its two ports on
-//! the simulated network.
+//! A test datacenter with one node. It runs the production code from the object operations down, on a real disk. Its
+//! two ports are on the simulated network.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -54,7 +54,7 @@ impl PeerChannels for NoPeers {
 }
 
 impl Datacenter {
-    /// Starts one and waits until it serves. Call it on its simulated host.
+    /// Starts a datacenter and waits until it serves. Call it on its simulated host.
     pub async fn start(
         index: usize,
         directory: &Path,
@@ -143,7 +143,7 @@ impl Datacenter {
     }
 }
 
-/// Every datacenter stores all bytes.
+/// The replica code with which every datacenter stores all bytes.
 fn everywhere() -> ReplicaCode {
     "200".parse().unwrap()
 }

@@ -1,5 +1,5 @@
-//! Three datacenters write the same keys while links are cut, silent, slow and flapping; the shipped lanes carry
-//! entries by gRPC and bytes by HTTP/1.1 until all are equal.
+//! Three datacenters write the same keys while links are cut, silent, slow and flapping. The production replication
+//! code carries log entries by gRPC and bytes by HTTP/1.1, until all datacenters are equal.
 //!
 //! Checked here: each datacenter acknowledges every write at once, whatever the links do (C8); after the heal every
 //! datacenter shows the greatest acknowledged stamp of each key (C2, C3), stores its bytes itself (C6), and lists the
@@ -61,7 +61,7 @@ type Winner = (Stamp, Option<(u64, usize)>);
 #[derive(Default)]
 struct Shared {
     trace: Mutex<Trace>,
-    /// By key.
+    /// The winning write of each key.
     winners: Mutex<BTreeMap<&'static str, Winner>>,
     /// When the current write in each datacenter began, in milliseconds of the plan; 0 for none.
     writing_since: [AtomicU64; NAMES.len()],
@@ -374,7 +374,8 @@ fn replication_completes_over_partitioned_slow_and_flapping_links() {
 fn equal_seeds_give_equal_runs() {
     assert_eq!(Plan::of(3), Plan::of(3));
     assert_ne!(Plan::of(3), Plan::of(4));
-    // Which losers were concurrent depends on the millisecond in which a message arrived, and so on the real disks too.
+    // The conflicts are not compared. Which writes were concurrent depends on the millisecond in which a message
+    // arrived, and so on the real disks too.
     let (one, other) = (check(3), check(3));
     assert_eq!((one.replies, one.listed), (other.replies, other.listed));
 }

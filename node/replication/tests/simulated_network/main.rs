@@ -1,5 +1,5 @@
-//! The shells' calls between datacenters over a simulated network in virtual time: the shipped services, channels, bulk
-//! port and lanes, with their TLS, deadlines and keep-alives (docs/adr/0095).
+//! Tests the calls between datacenters over a simulated network in virtual time. The tests use the production services,
+//! channels, bulk port and lanes, with their TLS, deadlines and keep-alives (docs/adr/0095).
 //!
 //! Only the network causes failures; disks are real, and in a temporary folder.
 

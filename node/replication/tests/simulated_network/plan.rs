@@ -1,4 +1,5 @@
-//! What a seed determines: which datacenter writes what and when, and which link fails how and when.
+//! Derives the plan of a test run from a seed. The plan lists the writes of each datacenter and the faults of the
+//! links, with their times.
 //!
 //! Invariants: each fault occurs once per run, with its link and length chosen at random; two writes of one key are far
 //! enough apart that the duration of a sync can't change their order.
@@ -11,7 +12,7 @@ pub const KEYS: [&str; 5] = ["a", "b/1", "b/2", "c", "d"];
 /// The time between two operations of any datacenter.
 const PAUSE_MS: u64 = 260;
 pub const OPERATIONS: u64 = 130;
-/// One fault after the other, each in a slot of its own.
+/// The length of a time slot. Each fault gets its own slot, so that faults do not overlap.
 const SLOT_MS: u64 = 5_500;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -38,7 +39,7 @@ pub enum Fault {
     CutOneWay(usize, usize),
     /// A datacenter is disconnected from both others.
     Isolated(usize),
-    /// Messages arrive all at once at the end: the peer accepts and sends nothing.
+    /// Messages are held back, and all arrive when the fault ends. Until then the peer seems connected but silent.
     Held(usize, usize),
     /// A message takes up to this many milliseconds.
     Slow(usize, usize, u64),

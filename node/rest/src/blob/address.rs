@@ -1,4 +1,4 @@
-//! The URL forms of a fid.
+//! Parses the URL forms of a fid, the id of a blob.
 //!
 //! ```text
 //! /3,01637037d6   /3,01637037d6_2   /3,01637037d6.jpg   /3/01637037d6   /3/01637037d6.jpg   /3/01637037d6/name.jpg
@@ -33,7 +33,7 @@ impl NamedBlob {
             None => first.split_once(',')?,
             Some(second) => (first, second),
         };
-        // An extension may follow the fid only if no name follows.
+        // The fid may have an extension only if the path has no file name segment.
         let (rest, extension) = match (rest.split_once('.'), third) {
             (Some((rest, extension)), None) => (rest, Some(extension)),
             (None, _) => (rest, None),

@@ -1,6 +1,6 @@
 //! Assignment of fids, lookup of volumes, and creation of volumes in advance.
 //!
-//! Invariants: a fid belongs to a volume whose primary is on the node that assigns it; a requested replica code or
+//! Invariants: a node assigns fids (blob ids) only in volumes of which it is the primary; a requested replica code or
 //! location that is not available is refused with the reason, never ignored.
 
 use axum::body::Body;
@@ -112,7 +112,7 @@ async fn assigned(state: &BlobState, arguments: &Arguments, uri: &Uri) -> Result
     Ok(json_response(uri, StatusCode::OK, &response))
 }
 
-/// The node that assigns the fid: this one if it matches the request.
+/// Chooses the node that assigns the fid. This node is preferred if it matches the requested rack and node.
 fn chosen_node(state: &BlobState, arguments: &Arguments, own: NodeId) -> Result<BlobNode, BlobError> {
     let (_, region) = state.objects.placement_defaults();
     if let Some(datacenter) = arguments.text("dataCenter").filter(|name| *name != region.as_str()) {
@@ -137,7 +137,7 @@ fn chosen_node(state: &BlobState, arguments: &Arguments, own: NodeId) -> Result<
     Ok(nodes.swap_remove(wanted))
 }
 
-/// Redirects the request to another node, because no volume of this node matches it.
+/// Redirects the request to another node, because this node does not match the requested rack or node.
 fn sent_on(scheme: &str, uri: &Uri, node: &BlobNode, arguments: &Arguments) -> Response {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(&arguments.0).append_pair(SENT_ON, "y");

@@ -20,7 +20,7 @@ pub(crate) enum FrequentCall {
 impl FrequentCall {
     /// `None` for every other request.
     pub(crate) fn of(method: &Method, path: &str) -> Option<Self> {
-        // No other path with a single segment begins with a digit.
+        // A path of one segment that begins with a digit must be a fid, because no other route has this form.
         let segment = path.strip_prefix('/').unwrap_or_default();
         let is_fid = || segment.starts_with(|first: char| first.is_ascii_digit()) && !segment.contains('/');
         match *method {

@@ -51,7 +51,7 @@ pub(super) enum PictureError {
     Argument(String),
     #[error("a picture of {pixels} pixels is too large to scale; the limit is {max}", max = SOURCE_PIXELS_MAX)]
     TooLarge { pixels: u64 },
-    #[error("the blob is no jpeg, png, gif or webp picture, or is damaged: {0}")]
+    #[error("the blob is not a jpeg, png, gif or webp picture, or is damaged: {0}")]
     Unreadable(String),
     #[error("too many pictures are being scaled")]
     Busy,
@@ -77,7 +77,7 @@ impl Wanted {
         Ok(Some(Self { width, height, mode }).filter(|wanted| wanted.width > 0 || wanted.height > 0))
     }
 
-    /// Distinguishes the entity tags of the sizes of one picture.
+    /// A suffix for the ETag, so that each size of a picture has its own ETag.
     pub(super) fn suffix(self) -> String {
         let mode = if self.mode == Mode::Fill { "fill" } else { "fit" };
         format!("-{}x{}-{mode}", self.width, self.height)

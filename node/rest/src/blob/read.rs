@@ -19,7 +19,7 @@ use super::responses::{argument, refuse, refuse_blob};
 use super::write::no_such_path;
 use crate::conditions::{http_date, preconditions, range};
 
-/// The number of headers in a response, including those that every response has.
+/// The maximum number of headers in a response. It is used to allocate the header map only once.
 const HEADERS_MAX: usize = 12;
 
 pub(crate) async fn read(State(state): State<BlobState>, request: Request) -> Response {
@@ -115,7 +115,8 @@ async fn respond(opened: OpenBlob, blob: &NamedBlob, (method, uri, headers): (&M
         }
         Err(error) => return refuse(uri, StatusCode::PRECONDITION_FAILED, &error.to_string()),
     };
-    let requested = requested.filter(|_| !range.is_empty()); // the last bytes of an empty blob are the whole blob
+    // A suffix range of an empty blob selects no bytes. Respond with 200, because `Content-Range` can't express that.
+    let requested = requested.filter(|_| !range.is_empty());
     let status = if requested.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let mut response = described(status, &info, blob, uri);
     let length = range.end - range.start;
@@ -164,7 +165,7 @@ fn described(status: StatusCode, info: &BlobInfo, blob: &NamedBlob, uri: &Uri) -
     response
 }
 
-/// RFC 6266: a quoted name, and also its extended form if the name is not ASCII.
+/// Builds a `Content-Disposition` value (RFC 6266). A name that is not ASCII is also sent as `filename*`.
 fn disposition(kind: &str, name: &str) -> String {
     let plain = |c: char| if c.is_ascii_graphic() || c == ' ' { c } else { '_' };
     let quoted: String = name.chars().map(plain).collect::<String>().replace('\\', "\\\\").replace('"', "\\\"");

@@ -12,7 +12,7 @@ use meridian_object::{ByteStream, StreamError};
 
 /// Maximum size of a form, not counting its file, in bytes.
 const FORM_OVERHEAD_MAX: u64 = 64 << 10;
-/// Media types that clients send by default; they are treated as none.
+/// Media types that clients send by default. They are treated as if no media type was sent.
 const NO_TYPES: [&str; 2] = ["application/octet-stream", "application/x-www-form-urlencoded"];
 
 pub(crate) struct Upload {

@@ -89,7 +89,8 @@ pub(super) async fn list(objects: &Objects, directory: &Directory, uri: &Uri) ->
             is_there = true;
             let name = object.key.as_str()[directory.prefix.len()..].to_owned();
             if !name.is_empty() {
-                found.push((name, file_entry(directory, *object))); // the directory's own object is not an entry
+                // An empty name would be the directory's marker object.
+                found.push((name, file_entry(directory, *object)));
             }
         }
         for prefix in page.common_prefixes {
@@ -129,8 +130,8 @@ fn file_entry(directory: &Directory, object: ListedObject) -> Entry {
     }
 }
 
-/// Whether a name matches a pattern: `*` matches any text, `?` one character. The time is at most the product of both
-/// lengths.
+/// Whether a name matches a pattern: `*` matches any text, `?` one character. The running time is at most proportional
+/// to the product of the two lengths.
 fn matches(pattern: &str, name: &str) -> bool {
     let (pattern, name): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
     let (mut p, mut n, mut star) = (0, 0, None);

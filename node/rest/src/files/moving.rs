@@ -5,7 +5,8 @@
 //! During the move, readers find some files in the old directory and some in the new one. After an error the files that
 //! were moved stay moved, and the client can repeat the request.
 //!
-//! Invariants: a move does not delete a file that was changed after the copy; every page and every pool is bounded.
+//! Invariants: a move does not delete a file that was changed after the copy; the size of a page and the number of
+//! concurrent copies are limited.
 
 use axum::body::Body;
 use axum::http::{StatusCode, Uri};
@@ -110,7 +111,7 @@ async fn transfer_directory(
         let transfers = keys.into_iter().map(|key| async move {
             let name = key.as_str()[from.prefix.len()..].to_owned();
             let source = FileName { bucket: from.bucket.clone(), key };
-            // The directory's own object becomes the object of the target directory.
+            // For the directory's marker object, `name` is empty. It becomes the marker object of the target directory.
             let target = to.file(&name).map_err(|reason| invalid("path", reason))?;
             transfer_file(objects, &source, target, is_move).await
         });

@@ -84,7 +84,8 @@ fn describe(response: &mut Response, info: &ObjectInfo, name: &str) {
     }
 }
 
-/// Omits a value that is not valid in a header: objects can be written through other gateways.
+/// Sets a header, unless the value is not valid in a header. Objects written through other gateways can have such
+/// values.
 fn set(response: &mut Response, name: HeaderName, text: String) {
     if let Ok(value) = HeaderValue::try_from(text) {
         response.headers_mut().insert(name, value);

@@ -1,5 +1,7 @@
-//! Sessions and remote acknowledgement for the file API, as in the S3 gateway (session-waits-for-token,
-//! remote-ack-needs-bytes): the headers `x-meridian-after`, `x-meridian-token` and `x-meridian-ack`.
+//! Sessions and remote acknowledgement for the file API, as in the S3 gateway. A response carries a token in
+//! `x-meridian-token`. A request that sends it back in `x-meridian-after` waits until this datacenter has the writes
+//! that the token covers (session-waits-for-token). With `x-meridian-ack`, a write waits until other datacenters have
+//! it (remote-ack-needs-bytes).
 //!
 //! Invariants: only a request with a valid signature waits for its session; only a successful write waits for other
 //! datacenters.
@@ -42,7 +44,7 @@ pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>
         outcome => outcome,
     };
     let mut response = outcome.unwrap_or_else(|error| refuse_object(uri, &error));
-    // A refused client must not learn which data was read for the decision.
+    // Send no token with a 403, because the token would reveal which data was read for the decision.
     if let Some(token) = trace.token_text().filter(|_| response.status() != StatusCode::FORBIDDEN) {
         let token = HeaderValue::from_str(&token).expect("a token is hex digits");
         response.headers_mut().insert(TOKEN_HEADER, token);

@@ -53,7 +53,7 @@ pub(super) async fn put(
         .sha256
         .is_some_and(|signed| Some(PayloadHash::of(&body)) != PayloadHash::from_hex(&hex::encode(signed)))
     {
-        return Err(invalid("x-amz-content-sha256", "the body has another hash"));
+        return Err(invalid("x-amz-content-sha256", "the body does not match this hash"));
     }
     let tags: Map<String, Value> = serde_json::from_slice(&body)
         .map_err(|error| invalid("tagging", format!("a JSON object of names and values is expected: {error}")))?;

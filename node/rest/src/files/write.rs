@@ -121,8 +121,8 @@ async fn make_directory(
     Ok(json_response(&parts.uri, StatusCode::CREATED, &json!({ "name": directory.path(), "size": 0 })))
 }
 
-/// Appends the new bytes to the current content. This creates a new version, because a chunk belongs to one version
-/// (reclaim-after-all-members).
+/// Appends the new bytes to the current content. The whole file is written again as a new version, because versions
+/// can't share chunks (reclaim-after-all-members).
 async fn appended(
     objects: &Objects,
     file: FileName,
@@ -170,7 +170,7 @@ fn checked_body(body: ByteStream, authority: Authority) -> (ByteStream, Option<B
     let finish: BodyFinish = Box::new(move || {
         let computed = hasher.lock().take().map(PayloadHasher::finish);
         let agrees = computed.is_some() && computed == PayloadHash::from_hex(&hex::encode(signed));
-        if agrees { Ok(Vec::new()) } else { Err(invalid("x-amz-content-sha256", "the body has another hash")) }
+        if agrees { Ok(Vec::new()) } else { Err(invalid("x-amz-content-sha256", "the body does not match this hash")) }
     });
     (body.boxed(), Some(finish))
 }
@@ -181,8 +181,8 @@ fn condition(headers: &HeaderMap) -> Result<Condition, ObjectError> {
         (None, None) => Ok(Condition::None),
         (Some(etag), None) => Ok(Condition::Etag(etag.trim_matches('"').to_owned())),
         (None, Some("*")) => Ok(Condition::Absent),
-        (None, Some(_)) => Err(invalid("If-None-Match", "a write takes only *")),
-        (Some(_), Some(_)) => Err(invalid("If-Match", "it excludes If-None-Match")),
+        (None, Some(_)) => Err(invalid("If-None-Match", "a write accepts only the value *")),
+        (Some(_), Some(_)) => Err(invalid("If-Match", "it can't be combined with If-None-Match")),
     }
 }
 

@@ -75,7 +75,7 @@ impl DavFiles {
     /// holds the only copies of the files that were already moved.
     ///
     /// # Errors
-    /// `IsRemote` for another bucket: the client copies the files itself.
+    /// `IsRemote` if the destination is in another bucket. The client then copies the files itself.
     pub async fn prepare_transfer(&mut self, from: &DavPath, to: DavPath) -> FsResult<()> {
         let (Ok((tree, old)), Ok((target, new))) = (self.file(from), self.file(&to)) else { return Ok(()) };
         if tree.bucket() != target.bucket() {
@@ -83,7 +83,7 @@ impl DavFiles {
         }
         let kind = match tree.find(&old).await {
             Ok(found) => found.attributes.kind,
-            Err(FileError::NotFound) => return Ok(()), // the library reports it
+            Err(FileError::NotFound) => return Ok(()), // the library reports the missing source
             Err(error) => return Err(error_of(error)),
         };
         if kind != FileKind::Directory || tree.has_begun(&old, &new).await.map_err(error_of)? {
@@ -110,7 +110,7 @@ impl DavFiles {
     fn file(&self, path: &DavPath) -> FsResult<(FileTree, String)> {
         match self.place(path)? {
             Place::In { tree, path } if !path.is_empty() => Ok((tree, path)),
-            Place::In { .. } | Place::Root => Err(FsError::Forbidden), // buckets are made and deleted by S3
+            Place::In { .. } | Place::Root => Err(FsError::Forbidden), // only S3 can create and delete buckets
         }
     }
 
@@ -150,7 +150,7 @@ impl DavFiles {
             buffer: self.buffer.clone(),
             cache: self.cache.clone(),
             on_pressure: Arc::new(|| {}),
-            follows_writers: false, // a response has the bytes of one version
+            follows_writers: false, // a response must not mix the bytes of several versions
         };
         let content = match found {
             Some(Found { attributes, size, etag }) => FileContent::open(config, key, etag, size, attributes),
@@ -186,8 +186,8 @@ impl DavFiles {
     }
 }
 
-/// The memory that a file reserves at once. It is kept small, because all clients share the buffer and a slow client
-/// holds its share for long.
+/// The size of an upload part, which is also the memory that a file reserves at once. It is kept small, because all
+/// clients share the buffer and a slow client holds its share for long.
 fn part_size(options: &OpenOptions) -> u64 {
     match options.size.filter(|_| options.truncate) {
         Some(size) if size <= PART_SIZE => size.max(PART_SIZE_MIN),
@@ -438,7 +438,8 @@ impl DavFileSystem for DavFiles {
     ) -> FsFuture<'a, Vec<(StatusCode, DavProp)>> {
         async move {
             let (tree, path) = self.file(path)?;
-            // All or nothing (RFC 4918 §9.2): the protocol's own properties can't be changed here.
+            // The protocol's own properties can't be changed. If the patch includes one, the whole patch fails (RFC
+            // 4918 §9.2).
             let is_protected = |property: &DavProp| property.namespace.as_deref() == Some(PROTOCOL);
             if patch.iter().any(|(_, property)| is_protected(property)) {
                 let status = |property: &DavProp| match is_protected(property) {

@@ -51,7 +51,7 @@ impl SharedLocks {
         ends.retain(|token, (end, path)| {
             let is_valid = *end > now;
             if !is_valid {
-                let _ = self.locks.unlock(path, token).now_or_never(); // it may have been deleted with its file
+                let _ = self.locks.unlock(path, token).now_or_never(); // the lock may have been deleted with its file
             }
             is_valid
         });
@@ -84,7 +84,7 @@ impl DavLockSystem for DavLocks {
         async move {
             let locks = self.shared.valid();
             if self.shared.ends.lock().len() >= LOCKS_MAX || !self.files.may_write(&path).await {
-                // The library has no other way to refuse.
+                // Return a made-up conflicting lock, because the library has no other way to refuse a lock.
                 return Err(DavLock {
                     token: String::new(),
                     path: Box::new(path),

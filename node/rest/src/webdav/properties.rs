@@ -1,4 +1,5 @@
-//! Properties that WebDAV clients set and that mean nothing here ("dead properties", RFC 4918 §4.1).
+//! Properties that WebDAV clients set, and that the server stores without interpreting them ("dead properties", RFC
+//! 4918 §4.1).
 //!
 //! Properties may be larger than the metadata of an object, so the properties of a file are stored in a separate
 //! object. That object is below the reserved prefix and has the name of the file. Properties follow copies and renames.
@@ -81,7 +82,8 @@ impl Properties {
         self.remove(to).await?;
         ignoring_missing(self.0.rename(&document(from), &document(to), false).await)?;
         match self.0.rename(from, to, false).await {
-            // The destination still has properties of files that S3 clients have deleted.
+            // Ignore a destination that is in the way. It holds leftover properties of files that S3 clients have
+            // deleted.
             Err(FileError::NotEmpty | FileError::Exists) => Ok(()),
             renamed => ignoring_missing(renamed),
         }

@@ -1,4 +1,4 @@
-//! S3 requests inside the node: each is an HTTP/1.1 exchange over a connection in memory with the S3 gateway.
+//! Sends S3 requests to this node's own S3 gateway. Each request is an HTTP/1.1 exchange over an in-memory connection.
 
 use std::convert::Infallible;
 
@@ -59,11 +59,11 @@ impl InMemory {
             async move { Ok::<_, Infallible>(responding.await.unwrap_or_else(starting)) }
         });
         tokio::spawn(async move {
-            // The client side of the connection sees the same error.
+            // An error can be ignored here, because the client side of the connection reports it too.
             let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service).await;
         });
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(near)).await?;
-        tokio::spawn(connection); // ends with the sender
+        tokio::spawn(connection); // this task ends when `sender` is dropped
         let (mut parts, body) = request.into_parts();
         if let Some(path) = parts.uri.path_and_query().cloned() {
             parts.uri = path.into();

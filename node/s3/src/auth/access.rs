@@ -18,7 +18,7 @@ use crate::protocol::xml_body::{UnreadDocument, XmlPermit};
 /// Authorises the requests of one gateway.
 pub(crate) enum Access {
     Guarded(Guard),
-    /// Every signed request passes: for tests whose operations have no catalog.
+    /// Allows every signed request. Used by tests that run without a catalog.
     #[cfg(test)]
     Signed,
 }

@@ -98,7 +98,7 @@ impl AccessCheck {
         let allowed = match self.guard.check(request, path, &context).await {
             Ok(_) => true,
             Err(refusal) if *refusal.code() == S3ErrorCode::AccessDenied => false,
-            // This is the error for the bucket policy of another account.
+            // S3 refuses access to another account's bucket policy with 405, so this is a denial too.
             Err(refusal) if *refusal.code() == S3ErrorCode::MethodNotAllowed => false,
             Err(refusal) => return Err(invalid("bucket", refusal.message().unwrap_or_default())),
         };
@@ -124,7 +124,8 @@ impl AccessCheck {
     }
 }
 
-/// The operation that needs this permission. If several do, the one with the name of the action is preferred.
+/// Finds an operation that needs the permission `action`. If several do, the one with the name of the action is
+/// preferred.
 fn operation_of(action: &str, has_key: bool) -> Result<Operation, ObjectError> {
     let needs = |operation: &&Operation| {
         rule_of(**operation, false).is_some_and(|rule| rule.action.eq_ignore_ascii_case(action))

@@ -131,7 +131,7 @@ fn named(grantee: &dto::Grantee) -> S3Result<Named<'_>> {
     named.ok_or_else(|| malformed("a grantee is neither a user, an e-mail address nor a group"))
 }
 
-/// `id="…", emailAddress="…", uri="…"`
+/// Parses a grant header of the form `id="…", emailAddress="…", uri="…"`.
 fn header_grantees(header: &str) -> S3Result<Vec<Named<'_>>> {
     let parts = header.split(',').map(str::trim).filter(|part| !part.is_empty());
     let grantee = |part| {
@@ -198,7 +198,7 @@ pub(crate) fn log_acl(objects: &Objects, enabled: &dto::LoggingEnabled, owner: &
     Acl::new(grants).map(Some).map_err(|failure| malformed(&failure.to_string()))
 }
 
-/// An account for the wire.
+/// The `Owner` element of a response, for the account `id`.
 pub(crate) fn owner_of(objects: &Objects, id: &str) -> dto::Owner {
     dto::Owner { id: Some(id.to_owned()), display_name: Some(display_name(objects, id)) }
 }

@@ -72,7 +72,8 @@ impl Authentication {
         }
         context.set_principal(Arc::new(principal));
         if !parts.headers.contains_key(AUTHORIZATION) {
-            // Version 2 prefers a header of the request to one in the query.
+            // This is a presigned URL, so add the headers in its query to the request. With signature version 2, a
+            // header that the request already has always takes precedence.
             take_query_headers(parts, |name| signed_headers.as_ref().is_none_or(|url| url.covers(name)))?;
         }
         Ok(chunks)
@@ -155,7 +156,8 @@ fn refused(failure: &VerifyError, parts: &Parts) -> S3Error {
             S3ErrorCode::AccessDenied,
             "Query-string authentication requires the Signature, Expires and AWSAccessKeyId parameters",
         ),
-        // `admission` has reported missing parts; what remains is malformed.
+        // The module `admission` has already refused signatures with missing parts. Any other defect is reported as a
+        // mismatch.
         VerifyError::Mismatch | VerifyError::Malformed | VerifyError::Service { .. } => error(
             S3ErrorCode::SignatureDoesNotMatch,
             "The request signature we calculated does not match the signature you provided. Check your key and signing \

@@ -1,4 +1,4 @@
-//! The users of the catalog as a `CredentialsProvider`: what a node's gateway uses.
+//! The `CredentialsProvider` that a node's gateway uses. It reads the users from the catalog.
 
 use async_trait::async_trait;
 use meridian_object::{KeyHolder, Objects, SessionError, SessionHolder};

@@ -25,8 +25,8 @@ pub trait CredentialsProvider: Send + Sync + 'static {
         None
     }
 
-    /// The sender of a session's request. `auth::session_principal` checks whether the long-lived key that created the
-    /// session still exists.
+    /// The sender of a session's request. `key_holder::session_principal` checks whether the long-lived key that
+    /// created the session still exists.
     ///
     /// # Errors
     /// `SessionError`; `Invalid` where there are no sessions.

@@ -40,8 +40,8 @@ pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec
     .collect()
 }
 
-/// The actions that a bucket's creation needs: additional ones for an ACL that is not private, for ownership, for locks
-/// and for tags.
+/// The actions that CreateBucket needs. In addition to `s3:CreateBucket`, it needs further actions if it sets a
+/// non-private ACL, object ownership, Object Lock or tags.
 ///
 /// Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_CreateBucket.html>
 pub(crate) fn actions_of_creation(headers: &HeaderMap, document: Option<&[u8]>) -> Vec<&'static str> {

@@ -1,5 +1,5 @@
-//! `Gateway`, through which the operations of S3 use the store, and functions that return a request's sender and its
-//! authorised bucket. The operations themselves are methods of `Gateway` in `object` and `bucket`.
+//! Defines `Gateway`, through which the S3 operations use the store. Also has the functions that return a request's
+//! sender and its authorised bucket. The operations themselves are methods of `Gateway` in `object` and `bucket`.
 //!
 //! Invariants: an operation gets its buckets from `authorized_bucket`, before it uses them.
 

@@ -46,9 +46,9 @@ const POLICY_SIZE_MIN: usize = 512;
 /// Prefix of the condition keys for the tags of an existing object, in lower case.
 const EXISTING_TAG: &str = "s3:existingobjecttag/";
 
-/// Requests that a governance retention be bypassed, which needs a permission of its own.
+/// The header that asks to bypass governance retention. Using it needs a separate permission.
 const BYPASS_HEADER: &str = "x-amz-bypass-governance-retention";
-/// Requests that a copy also deletes its source (docs/adr/0208).
+/// The header that makes a copy also delete its source (docs/adr/0208).
 pub(crate) const MOVE_HEADER: &str = "x-meridian-move";
 const LIST_RULE: Rule = Rule { action: "s3:ListBucket", need: Need::Bucket(Permission::Read) };
 const BYPASS_RULE: Rule = Rule { action: "s3:BypassGovernanceRetention", need: Need::Owner };
@@ -205,7 +205,7 @@ impl Guard {
         if request.operation != Operation::DeleteObjects {
             return self.check(request, path, context).await.map(|_| ());
         }
-        // Without a policy all keys have the same permissions.
+        // Without a policy all keys have the same permissions, so checking one made-up key is enough.
         let rule = rule_of(Operation::DeleteObject, false).ok_or_else(access_denied)?;
         let allowed = has_permission(
             Caller::Anonymous,
@@ -250,7 +250,7 @@ impl Guard {
             return Err(access_denied());
         }
         match request.operation {
-            // Other callers with this permission get 405 (S3).
+            // As in S3, a caller from another account gets 405 here, even if it has the permission.
             Operation::GetBucketPolicy | Operation::PutBucketPolicy | Operation::DeleteBucketPolicy
                 if !caller.is_of(&row.owner) =>
             {
@@ -279,7 +279,7 @@ impl Guard {
     ) -> S3Result<()> {
         let (arn, decrypts) = (format!("{}/{key}", bucket_arn(row)), decrypts(request));
         let is_allowed = self.may_use_object(caller, rule, row, (key, version), keys, access, decrypts).await?;
-        // An account without policies may use all of its KMS keys.
+        // Skip the KMS checks for an account without policies, because it may use all of its KMS keys.
         let uses_keys = !caller.user().is_some_and(|user| user.is_account() && !has_policies(user));
         let begun = match continues_upload(request.operation) && (!is_allowed || uses_keys) {
             true => self.begun(request, row, key).boxed().await,
@@ -373,8 +373,8 @@ impl Guard {
             }
             return Ok(allowed);
         }
-        // The object does not exist. Only callers who may list the bucket and would be allowed to read the object learn
-        // that.
+        // The object does not exist. Reveal that only to a caller who may list the bucket and could read the object if
+        // it existed.
         let need = if rule.need == Need::ObjectOwner { Need::Owner } else { LIST_RULE.need };
         Ok(may_list_key(caller, row, key, &keys, access)
             && has_permission(caller, Rule { need, ..rule }, &arn, &keys, access, None))
@@ -457,7 +457,7 @@ impl Guard {
         access: &BucketAccess,
         keys: &Context,
     ) -> S3Result<HashSet<usize>> {
-        // s3s refuses a request without a document.
+        // A request without a document needs no check, because s3s refuses it later.
         let Some(body) = request.body.filter(|body| !body.is_empty()) else { return Ok(HashSet::new()) };
         let delete: dto::Delete = from_text(std::str::from_utf8(body).map_err(|_| malformed_xml())?)?;
         if delete.objects.len() > DELETES_IN_REQUEST_MAX {

@@ -1,4 +1,4 @@
-//! The owner of an access key: a user, or a session whose token names one.
+//! The owner of an access key: a user, or a session. A session's token names its user.
 
 use meridian_object::{ObjectError, SessionError, SourceKey};
 use meridian_sigv4::SecretKey;

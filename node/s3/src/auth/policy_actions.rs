@@ -246,7 +246,7 @@ fn is_condition_key(name: &str) -> bool {
         || TAG_KEYS.iter().any(|prefix| name.strip_prefix(prefix).is_some_and(|tag| !tag.is_empty()))
 }
 
-/// A single value may be written without a list.
+/// Returns the items of a JSON list. A policy may write a single value without the list.
 fn listed(value: &Value) -> Vec<&Value> {
     match value {
         Value::Array(values) => values.iter().collect(),
@@ -301,9 +301,8 @@ mod tests {
     #[test]
     fn conditions_name_only_known_keys() {
         let check = |operator: &str, key: &str, value: &str| {
-            let text = format!(
-                r#"{{"Statement":{{"Action":"s3:*","Resource":"*","Condition":{{"{operator}":{{"{key}":"{value}"}}}}}}}}"#
-            );
+            let condition = format!(r#"{{"{operator}":{{"{key}":"{value}"}}}}"#);
+            let text = format!(r#"{{"Statement":{{"Action":"s3:*","Resource":"*","Condition":{condition}}}}}"#);
             check_actions(&text).is_ok()
         };
         for key in

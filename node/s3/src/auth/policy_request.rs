@@ -125,7 +125,8 @@ impl<'a> PolicyRequest<'a> {
             context.add("aws:username", identity.name.clone());
         }
         for (key, value) in &identity.tags {
-            // A session stores the issue time among its tags; clients can't set tags that begin with `aws:`.
+            // A session stores its issue time as a tag, which becomes a condition key of its own. Clients can't forge
+            // it, because they can't set tags that begin with `aws:`.
             let name = if key == TOKEN_ISSUE_TIME { key.clone() } else { format!("aws:PrincipalTag/{key}") };
             context.add(&name, value.clone());
         }
@@ -211,7 +212,8 @@ impl<'a> PolicyRequest<'a> {
     }
 }
 
-/// `BUCKET/KEY`, parsed like s3s does: a leading slash, also an encoded one, is allowed, and a plus stays a plus.
+/// Normalizes a copy source to `BUCKET/KEY` in the same way as s3s. A leading slash is removed, even if it is encoded,
+/// and a plus sign is not decoded as a space.
 fn copy_source(header: &str) -> String {
     let source = url_decode(&header.replace('+', "%2B")).unwrap_or_else(|| header.to_owned());
     source.strip_prefix('/').map(str::to_owned).unwrap_or(source)

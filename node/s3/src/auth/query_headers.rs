@@ -25,8 +25,8 @@ const SIGNING: [&str; 7] = [
 /// Prefix of checksum parameters, which S3 ignores. A URL is signed before its body exists, and some libraries sign the
 /// checksum of an empty body.
 const CHECKSUMS: &str = "x-amz-checksum-";
-/// Headers without S3's prefix that change the effect of a request. `Expires` is not among them: in a URL it has
-/// another meaning.
+/// Headers without S3's prefix that change the effect of a request. `Expires` is not among them, because in a URL it is
+/// the expiry of a version 2 signature.
 const OTHERS: [&str; 11] = [
     "cache-control",
     "content-disposition",

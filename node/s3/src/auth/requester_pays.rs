@@ -1,6 +1,7 @@
 //! Requester-pays buckets: a request has to agree to pay.
 //!
-//! Requests are not billed. But an owner who sets this wants to prevent accidental reads by others.
+//! Meridian does not bill requests. It still enforces the setting, because owners use it to prevent accidental reads by
+//! others.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/RequesterPaysBuckets.html>
 

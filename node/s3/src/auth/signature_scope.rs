@@ -1,5 +1,5 @@
-//! S3's errors for signatures that are incomplete or made for another scope: s3s would return a less exact error, or
-//! none.
+//! Returns S3's errors for signatures that are incomplete or made for another scope. The s3s library would return a
+//! less precise error, or none.
 //!
 //! Invariants: no response depends on secrets or on which keys exist; the signature itself is verified elsewhere.
 //!

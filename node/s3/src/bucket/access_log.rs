@@ -5,9 +5,9 @@
 //! large, and when the port closes. The target bucket is looked up when they are written. `access_log_lines` formats
 //! them.
 //!
-//! Invariants: no request waits for its line; lines take at most `LINES_SIZE_MAX` bytes of memory, further ones are
-//! dropped and counted in the log; a process that is killed loses the lines that are not yet written (S3 delivers on a
-//! best-effort basis, too); writing a log object is not a request, and so has no line.
+//! Invariants: No request waits for its line. The buffered lines take at most `LINES_SIZE_MAX` bytes; further lines are
+//! dropped, and their number is logged. A killed process loses its buffered lines (S3 also delivers them on a
+//! best-effort basis). Writing a log object is not a request, so it produces no line.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/ServerLogs.html>
 
@@ -47,7 +47,7 @@ struct Waiting {
 pub(crate) struct BucketLogs {
     waiting: Mutex<Waiting>,
     is_much: Notify,
-    /// Closed: no more lines are accepted.
+    /// Set when the port has closed. It ends the loop in `follow`.
     is_closed: AtomicBool,
     ids: RequestIds,
 }
@@ -149,7 +149,8 @@ impl BucketLogs {
         let region = region_of(objects, &row);
         let key = key_of_log(&enabled, &row, &region, objects.now_unix_ms(), &self.ids.next());
         let Ok(key) = object_key(&key) else { return Ok(()) }; // the prefix was checked when it was set
-        // The bucket's settings may have changed: it may accept no ACLs any more, or no public ones.
+        // Drop the ACL if the target bucket no longer accepts it. The bucket may have disabled ACLs or blocked public
+        // ones since logging was configured.
         let acl = log_acl(objects, &enabled, &target.owner).ok().flatten();
         let acl = acl.filter(|acl| check_acl(&target, acl).is_ok());
         let attributes = Attributes {

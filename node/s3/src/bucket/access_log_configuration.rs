@@ -69,9 +69,10 @@ impl Gateway {
             return Err(error_with_status("AccessControlListNotSupported", StatusCode::BAD_REQUEST, text));
         }
         object_key(&key_of_log(&enabled, row, "region", 0, "0123456789abcdef"))?;
-        // A grantee named by e-mail address is shown with the id of the account.
+        // Store the resolved grants, so that a grantee named by e-mail address is later shown with its account id.
         if let Some(acl) = log_acl(&self.objects, &enabled, &target.owner)? {
-            let grants_of_others = grants(&self.objects, &acl).into_iter().skip(1); // the owner's comes first
+            // Skip the first grant, which is the owner's.
+            let grants_of_others = grants(&self.objects, &acl).into_iter().skip(1);
             let grants_of_others = grants_of_others.map(|grant| dto::TargetGrant {
                 grantee: grant.grantee,
                 permission: grant.permission.map(|permission| permission.as_str().to_owned().into()),

@@ -193,7 +193,7 @@ fn operation(name: &str, method: &Method) -> String {
     format!("REST.{method}.{resource}")
 }
 
-/// `GetBucketLifecycleConfiguration` is about `LIFECYCLE`.
+/// Derives the resource name of an operation. For example, `GetBucketLifecycleConfiguration` gives `LIFECYCLE`.
 fn resource_of(operation: &str) -> String {
     let name =
         ["Get", "Put", "Delete", "List"].iter().find_map(|verb| operation.strip_prefix(verb)).unwrap_or(operation);

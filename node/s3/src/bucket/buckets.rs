@@ -95,7 +95,7 @@ impl Gateway {
         let region = constraint.map(|constraint| region_named(&self.objects, &request.headers, constraint.as_str()));
         let region = region.transpose()?.flatten();
         let code = replica_code(&self.objects, &request.headers)?;
-        // Object Lock requires versions from the first write on.
+        // Object Lock needs versioning from the first write on, so it also enables versioning.
         let locks = input.object_lock_enabled_for_bucket == Some(true);
         let home = requested_home(&self.objects, &request.headers)?;
         let mut settings = BucketSettings {
@@ -116,7 +116,7 @@ impl Gateway {
         let outcome = self.objects.create_bucket(&name, settings, principal.owner()).await;
         let outcome = outcome.map_err(failed(&request.extensions))?;
         if outcome.existed {
-            // An existing bucket with another home is not the requested one.
+            // If the existing bucket has another home than the requested one, report a name conflict.
             let same = home.is_none_or(|home| outcome.bucket.settings.home == Some(home));
             if !same {
                 return Err(object_error(ObjectError::BucketAlreadyExists(name), None));
@@ -145,7 +145,7 @@ impl Gateway {
         Ok(response)
     }
 
-    /// Adds a bucket's usage and quota, for `df` of a mount.
+    /// Adds a bucket's usage and quota, so that `df` can show them for a mounted bucket.
     async fn add_usage(&self, row: &BucketRow, extensions: &Extensions, headers: &mut HeaderMap) -> S3Result<()> {
         let usage = self.objects.usage().await.map_err(failed(extensions))?;
         let used = usage.buckets.get(&row.id).map_or(0, |stored| stored.versions.bytes + stored.parts.bytes);
@@ -213,7 +213,7 @@ fn requested_home(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Dat
 fn region_named(objects: &Objects, headers: &HeaderMap, constraint: &str) -> S3Result<Option<DatacenterName>> {
     let constraint = match constraint {
         "" => return Ok(None),
-        "EU" => "eu-west-1", // its old name, which s3cmd sends
+        "EU" => "eu-west-1", // the old name of this region, which s3cmd sends
         constraint => constraint,
     };
     let authorization = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();

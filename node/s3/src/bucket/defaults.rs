@@ -99,7 +99,7 @@ impl Gateway {
         Err(no_such_configuration())
     }
 
-    /// Like the operations above, for a request without an expected owner.
+    /// Like the list operations above. It can't use their macro, because its input has no expected owner.
     pub(crate) async fn on_list_bucket_intelligent_tiering_configurations(
         &self,
         request: S3Request<dto::ListBucketIntelligentTieringConfigurationsInput>,

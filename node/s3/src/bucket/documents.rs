@@ -1,5 +1,6 @@
-//! The documents of a bucket's configuration: CORS, tagging, lifecycle, encryption, replication, and those without an
-//! effect here (website, accelerate, request payment). All but encryption are stored as S3's XML.
+//! The documents of a bucket's configuration: CORS, tagging, lifecycle, encryption, replication, request payment (see
+//! `auth::requester_pays`), website and accelerate. Website and accelerate are stored but have no effect. All but
+//! encryption are stored as S3's XML.
 //!
 //! Invariants: a document is stored only if S3 would accept it; a read of an absent document returns the same default
 //! or error as in S3.

@@ -1,8 +1,8 @@
 //! Lifecycle configurations: validated as in S3. A rule without an id gets a generated one.
 //!
-//! The minimum size of objects for a transition is not part of S3's document but a header. It is stored as a comment
-//! before the document, unless it has S3's default value. It must be returned, because clients poll until a response
-//! contains the value that they have set.
+//! S3 sends the minimum object size for transitions in a header, not in the document. The value is stored as an XML
+//! comment before the document, unless it has S3's default value. It must be returned, because clients poll until a
+//! response contains the value that they have set.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLifecycleConfiguration.html>
 

@@ -1,4 +1,4 @@
-//! Versioning of a bucket, and version ids on the wire.
+//! GetBucketVersioning and PutBucketVersioning.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketVersioning.html>
 

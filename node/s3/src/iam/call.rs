@@ -1,5 +1,6 @@
-//! One call: its caller and parameters, and what several actions have in common: finding members, checking permissions,
-//! names and paths, tags.
+//! One IAM or STS call, with its caller and parameters, and the helpers that several actions share. The helpers find
+//! members, check permissions, and handle names, paths and tags. A member is a user, group, role or managed policy of
+//! an account. Each member is one row in the catalog.
 
 use meridian_object::{MemberKind, Objects, Profile, SourceKey, UserChange, UserRow, policy_arn};
 use meridian_policy::{Context, UserCaller, decide_own};
@@ -44,7 +45,7 @@ pub(super) fn words(kind: MemberKind) -> Words {
     Words { element, word, name_length_max }
 }
 
-/// The name of a row in IAM: a user created by an administrator keeps the name of its row.
+/// The IAM name of a row. A user created by an administrator has no separate IAM name, so the row's name is used.
 pub(super) fn name_of(row: &UserRow) -> &str {
     if row.profile.is_member() { &row.profile.display_name } else { &row.name }
 }
@@ -72,7 +73,7 @@ impl Call<'_> {
         self.may_with(action, resource, None)
     }
 
-    /// Like `may`, for an existing row, whose tags policies can use.
+    /// Like `may`, for an action on an existing row. The row's tags become condition keys for the policies.
     ///
     /// # Errors
     /// `AccessDenied`.

@@ -107,7 +107,7 @@ impl Form {
     /// Source:
     /// <https://docs.aws.amazon.com/service-authorization/latest/reference/list_awsidentityandaccessmanagementiam.html>
     pub fn add_keys(&self, action: &str, context: &mut Context) {
-        // Tags that can't be read are refused by the action itself.
+        // Invalid tags can be ignored here, because the action itself refuses them.
         for (key, value) in self.tags().unwrap_or_default() {
             context.add(&format!("aws:RequestTag/{key}"), value);
             context.add("aws:TagKeys", key);

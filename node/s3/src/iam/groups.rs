@@ -1,4 +1,4 @@
-//! Groups of an account's users: policies that all of their members have.
+//! Groups of an account's users. The policies of a group apply to all of its users.
 
 use meridian_object::{MemberKind, Profile, UserChange, UserRow, present};
 

@@ -1,4 +1,4 @@
-//! Policies embedded in a user, group or role, and managed ones attached to it.
+//! The inline policies of a user, group or role, and the attachment of managed policies to them.
 
 use meridian_object::{MemberKind, UserChange, UserRow, managed_policy, present};
 use meridian_policy::{DocumentKind, Policy};
@@ -100,7 +100,7 @@ impl Call<'_> {
     }
 }
 
-/// `/path/` and name in a policy's ARN.
+/// Extracts the path (`/path/`) and the name from a policy's ARN.
 pub(super) fn path_and_name(arn: &str) -> (&str, &str) {
     let resource = arn.split_once(":policy").map_or(arn, |(_, resource)| resource);
     resource.rfind('/').map_or(("/", resource), |at| (&resource[..=at], &resource[at + 1..]))

@@ -88,7 +88,8 @@ impl Call<'_> {
         self.refuse_token_code()?;
         let identity = &self.principal.identity;
         let name = match identity.id == ADMINISTRATOR {
-            true => ADMINISTRATOR.to_owned(), // the built-in administrator has no row
+            // The built-in administrator has no row in which to look up its name.
+            true => ADMINISTRATOR.to_owned(),
             false => {
                 let rows = self.objects.all_members().await?;
                 let own = rows.into_iter().find(|row| row.profile.id == identity.id);
@@ -101,7 +102,8 @@ impl Call<'_> {
     }
 
     /// # Errors
-    /// `NotImplemented` for an MFA code: there are no MFA devices, and the session would look as if it had used one.
+    /// `NotImplemented` for an MFA code. There are no MFA devices, and ignoring the code would make the caller believe
+    /// that the session is protected by MFA.
     fn refuse_token_code(&self) -> Result<(), IamError> {
         match self.form.text("TokenCode") {
             Some(_) => Err(IamError::new("NotImplemented", 501, "TokenCode is not implemented here.")),
@@ -121,7 +123,8 @@ impl Call<'_> {
         })?;
         let now_unix_ms = self.objects.now_unix_ms();
         let expires_unix_ms = now_unix_ms + u64::from(life_s) * 1000;
-        tags.insert(TOKEN_ISSUE_TIME.to_owned(), time(now_unix_ms)); // no caller can give a tag of this name
+        // This can't overwrite a tag of the caller, because callers may not use this tag name.
+        tags.insert(TOKEN_ISSUE_TIME.to_owned(), time(now_unix_ms));
         let made = self.objects.create_session(SessionClaims { of, expires_unix_ms, policy, tags }, source);
         let Session { access_key, secret_key, token } = made;
         let parts = [
@@ -153,7 +156,7 @@ impl Call<'_> {
         checked_document(text, DocumentKind::Identity).map(Some)
     }
 
-    /// A session policy combined with the managed policies that the form names: together they allow what any of them
+    /// Merges the session policy with the managed policies that the form names. The result allows what any of them
     /// allows.
     async fn with_policies(&self, account: &str, policy: Option<String>) -> Result<Option<String>, IamError> {
         let arns = (1..).map_while(|number| self.form.text(&format!("PolicyArns.member.{number}.arn")));
@@ -201,7 +204,8 @@ pub(super) fn check_session(principal: &Principal, action: &str) -> Result<(), I
             Err(IamError::new("AccessDenied", 403, "Cannot call GetSessionToken with session credentials"))
         }
         (_, Some(_)) | ("AssumeRole" | "GetCallerIdentity", None) => Ok(()),
-        (_, None) => Err(IamError::unknown_key()), // like in IAM for sessions without MFA
+        // IAM returns the same error to a session without MFA.
+        (_, None) => Err(IamError::unknown_key()),
     }
 }
 

@@ -96,19 +96,20 @@ impl Call<'_> {
         self.change(&row, UserChange::Delete).await.map(|()| String::new())
     }
 
-    /// Lists that are always empty here; tools request each of them before they delete a user.
+    /// Returns an empty list for a kind of user resource that Meridian does not have. Tools request these lists before
+    /// they delete a user.
     pub async fn none_of_user(&self, action: &str, list: &str) -> Result<String, IamError> {
         self.named_or_self(&format!("iam:{action}")).await?;
         Ok(format!("<{list}/>{}", element("IsTruncated", "false")))
     }
 
-    /// Lists that are always empty.
+    /// Returns an empty list for a kind of account resource that Meridian does not have.
     pub fn none_of_account(&self, action: &str, list: &str) -> Result<String, IamError> {
         self.may(&format!("iam:{action}"), "*")?;
         Ok(format!("<{list}/>{}", element("IsTruncated", "false")))
     }
 
-    /// GetLoginProfile, DeleteLoginProfile: users have no passwords.
+    /// GetLoginProfile and DeleteLoginProfile. They always fail, because users have no passwords.
     pub async fn no_login_profile(&self, action: &str) -> Result<String, IamError> {
         let user = self.named(MemberKind::User, &format!("iam:{action}")).await?;
         let text = format!("Login Profile for User {} cannot be found.", name_of(&user));

@@ -1,15 +1,15 @@
 //! Versions of a managed policy: up to five texts, of which the default one is in force.
 //!
-//! They are stored in the policy's own row, in the registers of `UserRow::policies`. Other rows keep their inline
-//! policies there.
+//! The versions are stored in the policy's own catalog row, in the map `UserRow::policies`. (Users, groups and roles
+//! keep their inline policies in that map.) Its entries are called registers:
 //!
 //! ```text
 //! default   "3 7"           the number of the default version, and the highest number assigned so far
 //! 0 … 4     "7 {…}"         a version's number and its text; deleting the version frees the register
 //! ```
 //!
-//! Invariants: the profile's document is in force, and it is also the document of the default version; a row without
-//! such registers has one version, `v1`; no number is used twice.
+//! Invariants: the document in the row's profile is in force, and equals the document of the default version. A row
+//! without such registers has one version, `v1`. No version number is used twice.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/access_policies_managed-versioning.html>
 
@@ -112,7 +112,8 @@ impl Call<'_> {
         let versions = self.shown_policy("iam:ListPolicyVersions").await?.versions;
         let item = |(number, version): (&u32, &Version)| {
             let inside = versions.element(*number, version, false);
-            (format!("{:010}", u32::MAX - number), format!("<member>{inside}</member>")) // the newest first
+            // The sort key is inverted, so that the newest version comes first.
+            (format!("{:010}", u32::MAX - number), format!("<member>{inside}</member>"))
         };
         page(&self.form, "Versions", versions.known.iter().map(item).collect())
     }
@@ -170,7 +171,8 @@ impl Call<'_> {
         }
         match versions.places.get(&number) {
             Some(place) => self.set(&row, place, None).await.map(|()| String::new()),
-            None => Err(no_such_policy(id)), // only the default version has no register
+            // This is not expected: only the default version can be without a register, and it was refused above.
+            None => Err(no_such_policy(id)),
         }
     }
 

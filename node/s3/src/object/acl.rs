@@ -13,7 +13,7 @@ use crate::protocol::version_ids::{plain_read, version_id};
 use crate::protocol::wire_values::object_key;
 
 impl Gateway {
-    /// A new object's attributes with its owner and its ACL.
+    /// Adds the owner and the ACL to the attributes of a new object.
     ///
     /// # Errors
     /// Those of `written_access`.

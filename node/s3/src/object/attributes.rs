@@ -76,7 +76,8 @@ impl AttributeHeaders {
     /// `InvalidTag`, `InvalidArgument` for a tagging header that does not parse.
     pub fn into_attributes(self) -> S3Result<Attributes> {
         let mut user_metadata: Vec<(String, String)> = self.metadata.unwrap_or_default().into_iter().collect();
-        user_metadata.sort(); // the map's order is random, but rows must be equal
+        // The map's order is random. Sort it, so that equal metadata gives equal rows.
+        user_metadata.sort();
         Ok(Attributes {
             content_type: self.content_type,
             cache_control: self.cache_control,
@@ -130,7 +131,7 @@ fn parse_tagging(header: &str) -> S3Result<Vec<(String, String)>> {
 }
 
 /// # Errors
-/// `InvalidTag`, `BadRequest` for too many.
+/// `InvalidTag`; `BadRequest` for too many tags.
 pub(crate) fn check_tags(tags: &[(String, String)]) -> S3Result<()> {
     let invalid = |message: &str| error(s3s::S3ErrorCode::InvalidTag, message);
     if tags.len() > TAGS_MAX {
@@ -174,7 +175,7 @@ pub(crate) fn tag_set(attributes: &Attributes) -> Vec<Tag> {
     attributes.tags.iter().map(tag).collect()
 }
 
-/// S3's storage classes. All objects are stored alike; the class is only returned.
+/// S3's storage classes. All objects are stored in the same way. The class is only recorded and shown in responses.
 const STORAGE_CLASSES: [&str; 8] = [
     "STANDARD",
     "REDUCED_REDUNDANCY",
@@ -246,7 +247,7 @@ mod tests {
             ..Default::default()
         };
         let attributes = headers.into_attributes().unwrap();
-        assert_eq!(attributes.user_metadata[0].0, "a", "stored in order");
+        assert_eq!(attributes.user_metadata[0].0, "a", "the metadata is not sorted");
         assert_eq!(metadata(&attributes).unwrap(), pairs.into_iter().collect());
         assert_eq!(expires(&attributes).unwrap(), date);
         assert_eq!(metadata(&Attributes::default()), None);

@@ -27,7 +27,7 @@ impl Gateway {
         refuse_subresources(&request.method, &request.uri, &[])?;
         let S3Request { input, headers, extensions, .. } = request;
         if headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0") {
-            // The client would expect the body to be stored.
+            // Refuse a body instead of ignoring it, because the client would expect it to be stored.
             let text = "The request included a body. Requests of this type must not include a non-empty body.";
             return Err(invalid_request(text));
         }
@@ -42,7 +42,8 @@ impl Gateway {
         };
         let expected_owner = input.expected_source_bucket_owner.as_deref();
         let source = self.copy_source(&extensions, &input.copy_source, conditions, expected_owner).await?;
-        // A bucket with a default encryption applies it to a copy of an object onto itself (S3).
+        // In a bucket with default encryption, copying an object onto itself counts as a change, because the copy is
+        // encrypted (S3).
         let row = context_of(&extensions).and_then(|context| context.bucket());
         let encrypts = row.is_some_and(|row| row.settings.documents.contains_key(&DocumentKind::Encryption));
         let changes = input.storage_class.is_some() || headers.contains_key(REDIRECT) || is_requested(&headers);
@@ -100,7 +101,7 @@ impl Gateway {
     }
 }
 
-/// The error of a failed copy. S3 has a special one for a source that is a delete marker named by its version.
+/// Maps the error of a failed copy. S3 has a special error for a source whose version id names a delete marker.
 pub(crate) fn source_failure(extensions: &Extensions) -> impl Fn(ObjectError) -> S3Error + use<> {
     let failed = failed(extensions);
     move |failure| match failure {

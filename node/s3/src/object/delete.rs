@@ -168,7 +168,8 @@ fn wants_object(item: &DeleteItem) -> bool {
     item.version.is_none() && matches!(&item.condition, Condition::Matches(wanted) if wanted.etag.is_some())
 }
 
-/// A conditional delete of a missing object changes nothing, so the error can still be returned afterwards.
+/// Fails a conditional delete that found no object. This check can follow the delete, because such a delete changes
+/// nothing.
 ///
 /// # Errors
 /// `NoSuchKey`, also if the current version is a delete marker.
@@ -183,7 +184,8 @@ fn delete_condition(etag: Option<String>, size: Option<i64>, last_modified: Opti
     }
     Condition::Matches(Wanted {
         etag,
-        size: size.map(|size| u64::try_from(size).unwrap_or(u64::MAX)), // no object has a negative size
+        // A negative size becomes `u64::MAX`, which matches no object.
+        size: size.map(|size| u64::try_from(size).unwrap_or(u64::MAX)),
         last_modified_unix_s: last_modified.map(|time| unix_ms(time) / 1000),
         stamp: None,
     })

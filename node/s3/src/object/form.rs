@@ -44,7 +44,8 @@ use crate::protocol::object_errors::{fault_error, object_error};
 use crate::protocol::operation::Operation;
 use crate::protocol::wire_values::{bucket_name, object_key};
 
-/// Memory for a form whose signature is not verified: its fields, and the current piece of the body.
+/// Memory reserved for a form whose signature is not verified yet. It covers the fields and the current piece of the
+/// body.
 const UNSIGNED_SIZE_MAX: usize = 32 << 10;
 /// A placeholder in a form's key for the name of the uploaded file.
 const FILE_NAME_VARIABLE: &str = "${filename}";
@@ -145,8 +146,8 @@ impl Forms {
     }
 }
 
-/// S3's error for a form that could not be read. A failure of the body takes precedence, because it causes all other
-/// errors.
+/// S3's error for a form that could not be read. If the transfer of the body failed, that failure is reported, because
+/// the parse error is only its consequence.
 fn form_error(failure: &FormError, context: &RequestContext) -> S3Error {
     if let Some(fault) = context.body_fault() {
         return fault_error(fault);
@@ -173,7 +174,7 @@ fn policy_error(refused: &PolicyError) -> S3Error {
     error(code, refused.to_string())
 }
 
-/// The form's key, with the name of its file inserted; the policy is checked with this final key.
+/// Replaces `${filename}` in the form's key and returns the key. The policy is checked against this final key.
 fn key_of(form: &mut Form) -> S3Result<String> {
     let Some((_, key)) = form.fields.iter_mut().find(|(name, _)| name == "key") else {
         let text =

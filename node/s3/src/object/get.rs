@@ -29,7 +29,7 @@ use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::version_ids::{version_id, version_text};
 use crate::protocol::wire_values::{etag, http_date, object_key, part_number, timestamp, url_decode};
 
-/// Response headers that a read may set.
+/// The query parameters with which a read may override headers of its response.
 const OVERRIDES: [&str; 6] = [
     "response-cache-control",
     "response-content-disposition",
@@ -187,7 +187,8 @@ impl Gateway {
         });
         add_headers(&mut response.headers, shown);
         if let Some(count) = tag_count(&info) {
-            response.headers.insert("x-amz-tagging-count", HeaderValue::from(count)); // s3s has no such field for HEAD
+            // The HEAD output of s3s has no field for the tag count, so the header is set directly.
+            response.headers.insert("x-amz-tagging-count", HeaderValue::from(count));
         }
         if let Some(expires) = expires(&info.attributes).filter(|_| !overridden) {
             response.headers.insert(EXPIRES, expires);
@@ -212,7 +213,8 @@ impl Gateway {
         let past_its_end = match self.objects.get_with_key(get, key).await {
             Ok(found) if is_same(&found.info, if_range) => return Ok((found, true)),
             Ok(other) => {
-                drop(other); // its bytes occupy memory
+                // Free the memory of this range before reading the whole object.
+                drop(other);
                 None
             }
             Err(failure @ ObjectError::InvalidRange { .. }) => Some(failure),
@@ -270,7 +272,7 @@ fn lock_mode(info: &ObjectInfo) -> Option<dto::ObjectLockMode> {
     info.attributes.retention.map(|retention| dto::ObjectLockMode::from_static(mode_name(retention.mode)))
 }
 
-/// A body for s3s, which requires `Sync`: the mutex inside is never contended.
+/// Wraps a stream as a body for s3s. s3s requires `Sync`, so the wrapper contains a mutex, which is never contended.
 pub(crate) fn outgoing(body: ByteStream) -> dto::StreamingBlob {
     Body::http_body_unsync(StreamBody::new(body.map_ok(Frame::data))).into()
 }

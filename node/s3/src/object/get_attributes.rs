@@ -38,7 +38,7 @@ impl Gateway {
             }
             if wants("Checksum") && !info.checksums.is_empty() {
                 xml.element("Checksum", |xml| {
-                    // Without the count of parts that HEAD appends to a composite checksum (S3).
+                    // Like S3, omit the `-N` suffix (the number of parts) that HEAD appends to a composite checksum.
                     let bare = info.checksums.iter().map(|it| Checksum { composite: false, ..it.clone() });
                     write_elements(xml, &bare.collect::<Vec<_>>(), 0);
                     xml.optional("ChecksumType", type_name(&info.checksums));

@@ -1,7 +1,7 @@
 //! Converts lifecycle documents to the rules that the store applies, and builds the response headers that show when an
 //! object expires or an upload is aborted.
 //!
-//! Invariants: only enabled rules apply; a document that can't be read has no rules, and the log has a line about it.
+//! Invariants: only enabled rules apply. A document that can't be parsed has no rules, and an error is logged.
 
 use futures::FutureExt;
 use http::Extensions;
@@ -23,7 +23,7 @@ pub fn lifecycle_rules(text: &str) -> Vec<LifecycleRule> {
     match from_text::<dto::BucketLifecycleConfiguration>(text) {
         Ok(document) => document.rules.iter().filter(|rule| rule.status.as_str() == "Enabled").map(rule_of).collect(),
         Err(failure) => {
-            tracing::error!(%failure, "a stored lifecycle document can't be read, and so does nothing");
+            tracing::error!(%failure, "a stored lifecycle document can't be read; its rules are ignored");
             Vec::new()
         }
     }
@@ -95,7 +95,8 @@ impl Gateway {
         let row = context_of(extensions)?.bucket()?;
         row.settings.document(DocumentKind::Lifecycle)?;
         let read = plain_read(row.name.clone(), key, None).ok()?;
-        let found = self.objects.head(read).boxed().await.ok()?; // the write has succeeded, with or without this header
+        // A failed read only omits the header, because the write has already succeeded.
+        let found = self.objects.head(read).boxed().await.ok()?;
         expiration_header(Some(row), &found.info)
     }
 }

@@ -1,7 +1,7 @@
 //! ListObjects and ListObjectsV2: the same pages in two forms.
 //!
-//! Invariants: a page has at most 1000 keys and prefixes together; V2's tokens are opaque; parameters are returned like
-//! in S3 (an empty prefix too), encoded if the client requests that.
+//! Invariants: a page has at most 1000 keys and prefixes together. V2's tokens are opaque. Like S3, the response
+//! repeats the request's parameters, even an empty prefix, and URL-encodes them if the client requests that.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectsV2.html>
 
@@ -64,7 +64,8 @@ impl Gateway {
             limit,
         };
         let page = self.page(&extensions, list).await?;
-        // Without a delimiter the last key is the next marker, and S3 leaves it to the client to use it.
+        // S3 sends `NextMarker` only with a delimiter. Without one, the client continues after the last key of the
+        // page.
         let next_marker = page.next.as_deref().filter(|_| delimiter.is_some()).map(|next| encoding.text(next));
         let output = dto::ListObjectsOutput {
             name: Some(input.bucket),
@@ -132,8 +133,9 @@ impl Gateway {
     }
 }
 
-/// A page for the file layer: the elements that it reads, and the attributes of each object. The values are encoded,
-/// because they may be any bytes that a header can have.
+/// Builds the listing that `METADATA_HEADER` requests. It has only the elements that the file layer (mounts) reads,
+/// plus the POSIX attributes of each object. Their values are URL-encoded, because they may contain any bytes that a
+/// header allows.
 fn with_metadata(encoding: Encoding, page: &ListPage) -> Document {
     Document::new("ListBucketResult", |xml| {
         xml.value("IsTruncated", page.truncated);
@@ -210,7 +212,7 @@ impl Encoding {
         }
     }
 
-    /// S3 encodes keys like forms do, except for the slash.
+    /// S3 encodes keys as in HTML forms (a space becomes `+`), but leaves the slash unchanged.
     pub fn text(self, text: &str) -> String {
         match self {
             Self::Plain => text.to_owned(),

@@ -85,7 +85,8 @@ impl Gateway {
         check_lockable(&row)?;
         let document = context_of(&extensions).and_then(|context| context.xml());
         if document.is_some_and(|xml| String::from_utf8_lossy(xml).contains("EventHold")) {
-            return Err(not_implemented("An event hold")); // s3s ignores it, and the retention would be empty without it
+            // s3s drops the event hold while parsing. The rest of the request would then look like an empty retention.
+            return Err(not_implemented("An event hold"));
         }
         let retention = input.retention.ok_or_else(malformed_xml)?;
         let retention = match (retention.mode, retention.retain_until_date) {

@@ -1,4 +1,5 @@
-//! RenameObject, and copies that need not move bytes: a rename, and new metadata for the same object (docs/adr/0208).
+//! RenameObject, and two kinds of CopyObject that need not copy bytes: a rename, and a change of an object's metadata
+//! in place (docs/adr/0208).
 //!
 //! Clients request such copies with a header, because a standard CopyObject must create a copy and a new version. Other
 //! S3 stores ignore the header and make a normal copy.
@@ -115,8 +116,8 @@ impl Gateway {
                 let result = Document::new("CopyObjectResult", |xml| {
                     xml.text("ETag", &format!("\"{}\"", renamed.etag));
                     xml.time("LastModified", renamed.stamp.timestamp.unix_ms());
-                    // The move is reported in the body too, because the response to a long copy begins before its
-                    // result is known.
+                    // Report the move in the body as well as in a header. If the operation takes long, the response
+                    // headers are sent before the result is known.
                     xml.text("Moved", "true");
                 });
                 let mut response = result.with(dto::CopyObjectOutput::default());
@@ -149,8 +150,8 @@ impl Gateway {
     }
 }
 
-/// A header that sets an attribute. A rename would ignore it, although a policy may have allowed the request because of
-/// this header.
+/// Finds a header that sets an attribute of the object. Such a request must not become a rename. The rename would
+/// ignore the header, although a policy may have allowed the request only because of it.
 fn attribute_header(headers: &HeaderMap) -> Option<&HeaderName> {
     const NAMES: [&str; 8] = [
         "acl",

@@ -79,7 +79,8 @@ impl Gateway {
         request: S3Request<dto::UploadPartInput>,
     ) -> S3Result<S3Response<dto::UploadPartOutput>> {
         let S3Request { input, headers, extensions, .. } = request;
-        let customer = self.sse.of(&extensions).key_alone(&headers)?; // Create has set everything else
+        // A part carries only the customer's key. CreateMultipartUpload has set all other encryption parameters.
+        let customer = self.sse.of(&extensions).key_alone(&headers)?;
         let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let length = body_length(input.content_length, &headers, input.body.as_ref())?;
         let body = verified(input.body, promised(&headers)?, context_of(&extensions).cloned());
@@ -264,7 +265,7 @@ fn listed_parts(document: &[u8]) -> DeResult<Vec<ListedPart>> {
 /// The parts that make the object.
 ///
 /// # Errors
-/// `MalformedXML` for none or too many, and for one without number or ETag.
+/// `MalformedXML` for no parts or too many, and for a part without a number or ETag.
 fn choices(parts: Vec<ListedPart>) -> S3Result<Vec<ChosenPart>> {
     if parts.is_empty() || parts.len() > usize::from(PART_NUMBER_MAX) {
         let text = "You must specify between 1 and 10000 parts.";

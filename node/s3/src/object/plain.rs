@@ -1,8 +1,8 @@
-//! GETs and PUTs of objects as most clients send them, handled without s3s, whose generic parsing of requests and
-//! writing of responses costs more than the transfer of a small object.
+//! The fast path for ordinary ("plain") GETs and PUTs of objects. It bypasses the library s3s, whose generic parsing of
+//! requests and writing of responses costs more than the transfer of a small object.
 //!
-//! A request with a header or parameter that changes its meaning is left to s3s, before anything is read or written for
-//! it.
+//! A request with a header or parameter that changes its meaning is left to s3s. This is decided before any data is
+//! read or written.
 //!
 //! Invariants: the response is the one that s3s would write, with the same status, headers and bytes (a test of
 //! `tests/s3_objects.rs` compares both).
@@ -60,6 +60,6 @@ mod tests {
         for header in ["range", "if-match", "x-meridian-after", "origin", "date", "expect"] {
             assert!(!plain("/b/k", &[(header, "x")]), "{header}");
         }
-        assert!(!plain("/b/k", &[("accept", "a"), ("accept", "b")]), "twice");
+        assert!(!plain("/b/k", &[("accept", "a"), ("accept", "b")]), "a repeated header counts as plain");
     }
 }

@@ -73,7 +73,8 @@ impl Gateway {
         if !has_digest && is_locked(&attributes, context_of(&extensions).and_then(|context| context.bucket())) {
             let text = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with \
                         Object Lock parameters";
-            return Err(invalid_request(text)); // a body corrupted in transit could not be replaced later
+            // The digest is required because a locked object that was corrupted in transit could not be replaced later.
+            return Err(invalid_request(text));
         }
         let length = body_length(input.content_length, &headers, input.body.as_ref())?;
         let body = with_default(verified(input.body, promised, context_of(&extensions).cloned()));
@@ -97,8 +98,8 @@ fn is_locked(attributes: &Attributes, bucket: Option<&Arc<BucketRow>>) -> bool {
     by_default || attributes.retention.is_some() || attributes.legal_hold.is_some()
 }
 
-/// The announced length of an upload, without frames if it is `aws-chunked`. `None` for a body of unknown length, in
-/// HTTP's own chunks or over HTTP/2.
+/// The announced length of an upload, not counting `aws-chunked` frames. `None` if the length is unknown, which is
+/// possible with HTTP chunked transfer and with HTTP/2.
 ///
 /// # Errors
 /// `MissingContentLength` (411) where there is neither a length nor a body.

@@ -1,7 +1,7 @@
 //! RestoreObject. Objects of every class can be read at any time here, so there is nothing to restore.
 //!
-//! Invariants: an object in a class that is not an archive class is refused like in S3; tools that restore whole
-//! folders rely on that to skip it.
+//! Invariants: like S3, the request is refused for an object that is not in an archive class. Tools that restore whole
+//! folders rely on this error to skip such objects.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_RestoreObject.html>
 

@@ -1,8 +1,8 @@
 //! A request's body between hyper and s3s: enforces the idle timeout, decodes `aws-chunked` frames, verifies
 //! signatures.
 //!
-//! Invariants: the idle timeout counts only the time that the server waits for the client; a body that differs from the
-//! signed one ends in an error; the reason of a failure is recorded in the request's context, because s3s passes on
+//! Invariants: the idle timeout counts only the time that the server waits for the client. A body that differs from the
+//! signed one ends in an error. The reason of a failure is recorded in the request's context, because s3s passes on
 //! only a text.
 
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ use s3s::stream::{ByteStream, RemainingLength};
 
 use crate::protocol::context::{BodyFault, RequestContext};
 
-/// The body of one request, `B` being hyper's.
+/// The body of one request. `B` is hyper's body type.
 pub(crate) struct InboundBody<B> {
     body: B,
     idle: Stall,
@@ -103,7 +103,8 @@ where
             };
             this.idle.reset();
             let bytes = match frame {
-                Some(Ok(frame)) => frame.into_data().unwrap_or_default(), // S3 has no HTTP trailers
+                // HTTP trailer frames are ignored, because S3 does not use them.
+                Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
                 Some(Err(error)) => return this.fail(BodyFault::Disconnected(error.to_string())),
                 None => {
                     this.ended = true;
@@ -115,7 +116,8 @@ where
                 }
             };
             if this.body.is_end_stream() {
-                this.context.set_body_ended(); // after the last chunk, the reader may stop polling
+                // Record the end now, because the reader may stop polling after the last chunk.
+                this.context.set_body_ended();
             }
             match &mut this.form {
                 BodyForm::Plain => this.ready.push_back(bytes),
@@ -141,7 +143,8 @@ where
     fn remaining_length(&self) -> RemainingLength {
         match self.form {
             BodyForm::Plain | BodyForm::Hashed(..) => self.body.size_hint().into(),
-            BodyForm::Chunked(_) => RemainingLength::unknown(), // the frames are not part of it
+            // The size hint includes the `aws-chunked` framing, so it is not the length of the content.
+            BodyForm::Chunked(_) => RemainingLength::unknown(),
         }
     }
 }
@@ -201,7 +204,8 @@ mod tests {
         let piece = || Ok(http_body::Frame::data(Bytes::from_static(b"x")));
         send.unbounded_send(piece()).unwrap();
         assert_eq!(body.next().await.unwrap().unwrap(), "x");
-        tokio::time::sleep(IDLE_MAX * 3).await; // the server was slow, not the client
+        // This pause is the server's, so it must not count as idle time of the client.
+        tokio::time::sleep(IDLE_MAX * 3).await;
         send.unbounded_send(piece()).unwrap();
         assert_eq!(body.next().await.unwrap().unwrap(), "x");
         let waited = tokio::time::Instant::now();

@@ -4,8 +4,8 @@
 //! s3s supports only half of the algorithms and computes none, so they are read and written here. Values on the wire
 //! are base64; a composite one ends in `-N`, where N is the number of parts.
 //!
-//! Invariants: a missing trailer that was announced is an error; nothing is committed before the comparison
-//! (`BodyFinish`).
+//! Invariants: a trailer that was announced but not sent is an error. Nothing is committed before the checksum has been
+//! compared (`BodyFinish`).
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/checking-object-integrity.html>
 
@@ -42,7 +42,7 @@ pub(crate) const ALGORITHMS: [ChecksumAlgorithm; 10] = [
 ];
 
 const HEADER_PREFIX: &str = "x-amz-checksum-";
-/// Headers with this prefix that are not checksums.
+/// The suffixes of `x-amz-checksum-` headers that carry no checksum.
 const NO_CLAIMS: [&str; 3] = ["algorithm", "mode", "type"];
 
 const SEVERAL: &str = "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.";
@@ -70,7 +70,7 @@ pub(crate) fn name(algorithm: ChecksumAlgorithm) -> &'static str {
     }
 }
 
-/// The requested algorithm, in any case.
+/// Parses the name of an algorithm, ignoring case.
 ///
 /// # Errors
 /// `InvalidRequest` for one that S3 does not know.
@@ -90,7 +90,7 @@ pub(crate) fn named(text: &str) -> S3Result<ChecksumAlgorithm> {
 /// parts.
 ///
 /// # Errors
-/// `InvalidRequest` for a kind without its algorithm, or one that the algorithm does not have (S3).
+/// `InvalidRequest` for a checksum type without an algorithm, or a type that the algorithm does not support (S3).
 pub(crate) fn upload_checksum(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option<UploadChecksum>> {
     let (algorithm, kind) = (algorithm.map(named).transpose()?, kind.map(is_composite).transpose()?);
     let Some(algorithm) = algorithm else {
@@ -195,7 +195,7 @@ fn bad_value(algorithm: ChecksumAlgorithm) -> String {
 /// The checksum of the whole object in a Complete's headers.
 ///
 /// # Errors
-/// `InvalidRequest` for several, and for an invalid value.
+/// `InvalidRequest` for several checksums, and for an invalid value.
 pub(crate) fn of_whole_object(headers: &HeaderMap) -> S3Result<Vec<Checksum>> {
     let given = ALGORITHMS.into_iter().filter_map(|algorithm| Some((algorithm, headers.get(header(algorithm))?)));
     let given: Vec<(ChecksumAlgorithm, &HeaderValue)> = given.collect();
@@ -208,7 +208,7 @@ pub(crate) fn of_whole_object(headers: &HeaderMap) -> S3Result<Vec<Checksum>> {
 /// The checksum of a part in a Complete's document.
 ///
 /// # Errors
-/// `InvalidArgument` for several, because only one would be verified, and for an invalid value.
+/// `InvalidArgument` for an invalid value, and for several checksums, because only one of them would be verified.
 pub(crate) fn of_part(given: &[(ChecksumAlgorithm, String)]) -> S3Result<Option<Checksum>> {
     let checksum = match given {
         [] => return Ok(None),
@@ -293,7 +293,7 @@ fn check_sdk_algorithm(announced: &HeaderValue, found: Option<&Promised>) -> S3R
     }
 }
 
-/// A body whose checksum is computed as it is read, and the comparison that ends it.
+/// A body whose checksum is computed as it is read. `finish` compares the checksum after the body has ended.
 pub(crate) struct VerifiedBody {
     pub stream: ByteStream,
     pub finish: Option<BodyFinish>,

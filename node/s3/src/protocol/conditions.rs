@@ -1,7 +1,7 @@
 //! Conditions and ranges, from their headers to the types of `meridian-object`.
 //!
-//! A read ignores a range or date that can't be parsed (S3; RFC 9110 §13.1.3 and §14.2), where s3s would refuse the
-//! request.
+//! A read ignores a range or date that can't be parsed, as in S3 and RFC 9110 §13.1.3 and §14.2. s3s would refuse such
+//! a request, so these headers are parsed here.
 
 use http::header::RANGE;
 use http::{HeaderMap, HeaderName};
@@ -67,7 +67,7 @@ pub(crate) fn write_condition(
 /// The ETag of a condition that s3s does not parse.
 ///
 /// # Errors
-/// `InvalidRequest` for several, `InvalidArgument` for another value than an ETag or `*`.
+/// `InvalidRequest` for a repeated header, `InvalidArgument` for a value that is neither an ETag nor `*`.
 pub(crate) fn etag_of(headers: &HeaderMap, name: &HeaderName) -> S3Result<Option<ETagCondition>> {
     let parsed = single(headers, name)?.map(|value| ETagCondition::parse_http_header(value.as_bytes()));
     parsed.transpose().map_err(|_| invalid_argument(name.as_str(), "must be an ETag or *"))
@@ -76,7 +76,7 @@ pub(crate) fn etag_of(headers: &HeaderMap, name: &HeaderName) -> S3Result<Option
 /// The range of a read.
 ///
 /// # Errors
-/// `InvalidRequest` for several.
+/// `InvalidRequest` for a repeated header.
 pub(crate) fn range_of(headers: &HeaderMap) -> S3Result<Option<RangeSpec>> {
     let text = single(headers, &RANGE)?.and_then(|value| value.to_str().ok());
     // Ignore `bytes=-`, which s3s would parse as a suffix of zero bytes.
@@ -87,7 +87,7 @@ pub(crate) fn range_of(headers: &HeaderMap) -> S3Result<Option<RangeSpec>> {
 /// The date of a read's condition.
 ///
 /// # Errors
-/// `InvalidRequest` for several.
+/// `InvalidRequest` for a repeated header.
 pub(crate) fn date_of(headers: &HeaderMap, name: &HeaderName) -> S3Result<Option<Timestamp>> {
     let text = single(headers, name)?.and_then(|value| value.to_str().ok());
     Ok(text.and_then(|text| Timestamp::parse(TimestampFormat::HttpDate, text).ok()))

@@ -29,7 +29,7 @@ pub(crate) enum BodyFault {
     Idle,
     /// Fewer bytes than announced, or no terminal chunk.
     Incomplete,
-    /// `aws-chunked` frames that do not parse, or trailers that do not.
+    /// The `aws-chunked` frames or trailers can't be parsed.
     Framing,
     /// More bytes than announced.
     TooLong,
@@ -57,13 +57,13 @@ pub(crate) struct RequestContext {
     pub target: Target,
     operation: OnceLock<&'static str>,
     principal: OnceLock<Arc<Principal>>,
-    /// The address of the connection's other end.
+    /// The client's IP address.
     pub peer: Option<IpAddr>,
-    /// The other end of the client's connection.
+    /// The client's address, and whether its connection uses TLS.
     pub client: Option<Peer>,
-    /// Whether it came over TLS.
+    /// Whether the request came over TLS.
     pub secure: bool,
-    /// What the request reads and writes.
+    /// Records what the request reads and writes.
     trace: OnceLock<RequestTrace>,
     /// The request's position in a distributed trace, of this gateway or of the client.
     trace_parent: OnceLock<TraceParent>,
@@ -87,15 +87,16 @@ pub(crate) struct RequestContext {
     body_ended: AtomicBool,
     /// Set for a bucket with an access log.
     logged: OnceLock<LoggedHead>,
-    /// The keys of a DeleteObjects, for that log.
+    /// The keys of a DeleteObjects, for the bucket's access log.
     deletions: OnceLock<Vec<LoggedDeletion>>,
     /// Set if the requester pays.
     charged: AtomicBool,
     /// Notified once an operation that may take long has begun.
     working: Notify,
-    /// The datacenter with writes that the session has seen and this datacenter does not have yet.
+    /// The datacenter whose writes the client has already seen (by its causal token), but this datacenter has not
+    /// received yet.
     behind: OnceLock<DatacenterId>,
-    /// The error of the operation. It is passed here, because s3s would keep only its code and message.
+    /// The error of the operation. It is stored here, because s3s would keep only its code and message.
     failure: Mutex<Option<S3Error>>,
 }
 
@@ -206,7 +207,7 @@ impl RequestContext {
         self.working.notify_one();
     }
 
-    /// Waits for `set_working`; one caller may do so.
+    /// Waits for `set_working`. Only one caller may wait.
     pub async fn working(&self) {
         self.working.notified().await;
     }

@@ -1,5 +1,5 @@
-//! The details that S3 adds to code and message in an error's document: the wrong argument and its value, the actual
-//! and the allowed size.
+//! The elements that S3 adds to an error document besides code and message. Examples are the name and value of a wrong
+//! argument, or the actual and the allowed size.
 
 use s3s::S3Error;
 

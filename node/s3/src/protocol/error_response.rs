@@ -8,11 +8,12 @@ use crate::protocol::context::RequestContext;
 use crate::protocol::error_details::details_of;
 use crate::protocol::xml::Document;
 
-/// The code of an error's document, for the access log: the response may have no body.
+/// The error code, attached to a response for the access log. The log can't take it from the body, because some error
+/// responses have none.
 #[derive(Clone)]
 pub(crate) struct ErrorCode(pub String);
 
-/// Responses to HEAD and 304 have no document.
+/// Builds the response for an error. Responses to HEAD, and 304 responses, have no body.
 pub(crate) fn error_response(
     failure: &S3Error,
     method: &Method,
@@ -58,7 +59,7 @@ pub(crate) fn error_response(
     response
 }
 
-/// Messages for errors of s3s without one.
+/// Default messages for errors that s3s reports without a message.
 fn message(code: &str) -> &str {
     match code {
         "SignatureDoesNotMatch" => {

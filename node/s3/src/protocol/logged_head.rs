@@ -1,5 +1,5 @@
-//! The fields of a request's head that the access log of a bucket needs. They are kept until the response is known,
-//! when the bucket's log writes its line (`bucket::access_log_lines`).
+//! The fields of a request's head that the access log of a bucket needs. They are kept until the response is known.
+//! `bucket::access_log_lines` then writes the log line.
 //!
 //! Invariants: no secret is kept; texts from the client contain no quotes and no control characters.
 

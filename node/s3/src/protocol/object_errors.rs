@@ -20,20 +20,20 @@ use crate::protocol::wire_values::http_date;
 /// repeat it.
 const NOT_ACKNOWLEDGED_S: u32 = 5;
 
-/// `Retry-After` of a write that belongs to another datacenter.
+/// `Retry-After` of a write to a bucket whose home is another datacenter.
 const HOME_ELSEWHERE_S: u32 = 2;
 
 /// `Retry-After` while a bucket is being deleted or moved, which usually takes a second.
 const BUCKET_FENCED_S: u32 = 2;
 
-/// `Retry-After` of a read whose session is ahead of this datacenter.
+/// `Retry-After` of a read by a client that has seen writes that this datacenter has not received yet.
 const SESSION_BEHIND_S: u32 = 2;
 
 /// A failed operation. `context` has the reason if the request's body failed.
 pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext>) -> S3Error {
     use S3ErrorCode as Code;
     match failure {
-        // The bucket or key may differ from those in the request's path: a copy also has a source.
+        // Name the missing bucket or key explicitly. It may be the source of a copy, not the one in the request's path.
         ObjectError::NoSuchBucket(name) => {
             let error = error(Code::NoSuchBucket, "The specified bucket does not exist");
             with_details(error, [("BucketName", name.as_str())])
@@ -140,7 +140,8 @@ pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext
     }
 }
 
-/// The error for a delete marker: 404 for the current version, 405 for a version that was named (S3).
+/// The error for a read of a delete marker: 404 if the request names no version, 405 if it names the marker's version
+/// (S3).
 fn delete_marker(version: &VersionName, named: bool, last_modified_unix_ms: u64) -> S3Error {
     let marker = (HeaderName::from_static("x-amz-delete-marker"), HeaderValue::from_static("true"));
     let version = (HeaderName::from_static("x-amz-version-id"), header_value(version.to_string()));
@@ -165,7 +166,8 @@ fn not_modified(etag: &str, last_modified_unix_ms: u64) -> S3Error {
 }
 
 fn header_value(text: String) -> HeaderValue {
-    HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("")) // all of them are ASCII
+    // The fallback is not expected to be used, because all callers pass ASCII text.
+    HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""))
 }
 
 /// The error for a body that was not read to its end. It uses the fault recorded in the context, or else `seen`.

@@ -1,7 +1,7 @@
-//! The operations of S3, and the one that a request names by its method and sub-resource.
+//! The operations of S3, and the routing of a request to its operation by method and sub-resource.
 //!
-//! S3 returns 405 to any sender if a resource does not support the method. s3s would ignore the sub-resource: a PUT of
-//! a bucket's location would create the bucket, a DELETE of its ACL would delete it.
+//! If a resource does not support the method, S3 returns 405, even to an unauthenticated sender. s3s would ignore the
+//! sub-resource instead: `PUT /bucket?location` would create the bucket, and `DELETE /bucket?acl` would delete it.
 //!
 //! Invariants: routing does not depend on whether a bucket or key exists. `routes_agree_with_s3s` compares this table
 //! with the routing of s3s, which parses the same request after it was authorised.
@@ -263,7 +263,8 @@ impl Operation {
         let found = named.find_map(operation).ok_or_else(|| missing_method(method, resource, first))?;
         Ok(match found {
             Op::ListObjectsV2 if !is(query, "list-type", "2") => Op::ListObjects,
-            Op::UploadPart if !has("partNumber") => Op::PutObject, // the operation refuses the upload's id
+            // Without a part number this is a PutObject, which then refuses the `uploadId` parameter.
+            Op::UploadPart if !has("partNumber") => Op::PutObject,
             Op::ListBucketAnalyticsConfigurations if has("id") => Op::GetBucketAnalyticsConfiguration,
             Op::ListBucketIntelligentTieringConfigurations if has("id") => Op::GetBucketIntelligentTieringConfiguration,
             Op::ListBucketInventoryConfigurations if has("id") => Op::GetBucketInventoryConfiguration,
@@ -422,8 +423,8 @@ mod tests {
                     let request = request.body(Body::empty()).unwrap();
                     let Ok(operation) = of(method, resource, &query) else { continue };
                     let operation = operation.with_headers(request.headers());
-                    // s3s prefers another sub-resource to these lists. Such a request is refused after it was
-                    // authorised.
+                    // If the query has another sub-resource too, s3s routes by that one instead of these list
+                    // operations. The difference is harmless, because such a request is refused after authorisation.
                     let is_list = operation.name().starts_with("ListBucket") && operation != Op::ListBuckets;
                     // s3s does not know RenameObject, and is not called for it.
                     let is_own = operation == Op::RenameObject;

@@ -25,7 +25,7 @@ impl Principal {
         self.is_admin() && self.session.as_ref().is_none_or(|session| session.policy.is_none())
     }
 
-    /// May use every bucket, independent of policies.
+    /// Whether the sender is an administrator, who may use every bucket independent of policies.
     pub fn is_admin(&self) -> bool {
         self.identity.admin
     }

@@ -1,4 +1,4 @@
-//! Server-side encryption, between the wire and the store: the headers of requests and of responses.
+//! Server-side encryption: parses the headers of requests, and writes those of responses.
 //!
 //! A customer's key (SSE-C) comes over TLS, or over plain HTTP if the configuration declares the network safe.
 //!
@@ -27,10 +27,10 @@ const KMS_KEY_ID: HeaderName = HeaderName::from_static("x-amz-server-side-encryp
 const KMS_CONTEXT: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-context");
 const BUCKET_KEY: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-bucket-key-enabled");
 const CUSTOMER_ALGORITHM: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-customer-algorithm");
-/// Its value must not appear in condition keys.
+/// The value of this header is secret, so it must not appear in the condition keys of policies.
 pub(crate) const CUSTOMER_KEY: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-customer-key");
 const CUSTOMER_MD5: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-customer-key-md5");
-/// The same three headers for the source of a copy.
+/// The three customer-key headers (algorithm, key, MD5) for the source of a copy.
 const SOURCE_ALGORITHM: HeaderName =
     HeaderName::from_static("x-amz-copy-source-server-side-encryption-customer-algorithm");
 pub(crate) const SOURCE_KEY: HeaderName =
@@ -52,7 +52,7 @@ pub(crate) struct Sse {
 }
 
 impl Sse {
-    /// For one request: over TLS customers' keys are always accepted.
+    /// The settings for one request. Over TLS, customers' keys are always accepted.
     pub fn of(self, extensions: &Extensions) -> Self {
         self.over(context_of(extensions).is_some_and(|context| context.secure))
     }
@@ -68,7 +68,8 @@ impl Sse {
     /// `InvalidArgument`, `InvalidEncryptionAlgorithmError`, `InvalidRequest` over plain HTTP.
     pub fn requested_encryption(self, headers: &HeaderMap) -> S3Result<RequestedEncryption> {
         if !headers.keys().any(|name| name.as_str().starts_with(SSE.as_str())) {
-            return Ok(RequestedEncryption::BucketDefault); // all of the headers below have this prefix
+            // No encryption is requested, because all headers that are read below have this prefix.
+            return Ok(RequestedEncryption::BucketDefault);
         }
         let customer = self.customer_key(headers)?;
         let method = text(headers, &SSE)?;
@@ -231,7 +232,8 @@ fn kms_not_found(id: &str) -> S3Error {
     error_with_status("KMS.NotFoundException", StatusCode::BAD_REQUEST, format!("Invalid keyId {id}"))
 }
 
-/// A context is bound to the object and returned with it; its meaning is up to the client.
+/// Validates a KMS encryption context. The context is bound to the object and returned with it, but only the client
+/// interprets it.
 fn checked_context(context: &str) -> S3Result<String> {
     let bytes = BASE64.decode(context).ok().filter(|_| context.len() <= CONTEXT_LENGTH_MAX);
     let is_object = bytes.is_some_and(|bytes| {
@@ -251,7 +253,7 @@ fn checked_context(context: &str) -> S3Result<String> {
 /// A bucket's default encryption, from its configuration.
 ///
 /// # Errors
-/// `MalformedXML`, `InvalidArgument` for a key without KMS, `NotImplemented` for two layers.
+/// `MalformedXML`; `InvalidArgument` for a key id without KMS; `NotImplemented` for dual-layer encryption.
 pub(crate) fn default_of(
     encryption: &dto::ServerSideEncryptionConfiguration,
     malformed: impl Fn() -> S3Error,
@@ -273,7 +275,7 @@ pub(crate) fn default_of(
     Ok(DefaultEncryption { method, bucket_key: rule.bucket_key_enabled == Some(true) })
 }
 
-/// The configuration of a bucket with a default.
+/// Converts a bucket's default encryption to S3's configuration document.
 pub(crate) fn configuration_of(default: DefaultEncryption) -> dto::ServerSideEncryptionConfiguration {
     let (algorithm, kms_master_key_id) = match default.method {
         DefaultMethod::Managed => (AES256, None),

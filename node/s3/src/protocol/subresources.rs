@@ -1,7 +1,7 @@
 //! S3's sub-resources, which are query parameters that change the meaning of a request.
 //!
-//! s3s ignores a sub-resource that it does not know: a PUT of an object's annotation would replace the object, a DELETE
-//! of some part of a bucket's configuration would delete the bucket.
+//! s3s ignores a sub-resource that it does not know. A PUT of an object's annotation would then replace the object, and
+//! a DELETE of an unknown part of a bucket's configuration would delete the bucket.
 //!
 //! Invariants: a write whose query may name an unknown sub-resource is refused.
 

@@ -113,7 +113,7 @@ impl Target {
     }
 }
 
-/// HTTP/2 has the host in the URI.
+/// The host of a request: from the `Host` header or, for HTTP/2, from the URI.
 pub(crate) fn host_of<'a>(headers: &'a HeaderMap, uri: &'a Uri) -> &'a str {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok());
     host.or_else(|| uri.authority().map(|authority| authority.as_str())).unwrap_or_default()

@@ -7,7 +7,7 @@ use meridian_sigv4::SecretKey;
 
 use crate::protocol::principal::Principal;
 
-/// An account of its own, with a display name in capitals.
+/// The identity of a user that is its own account. Its display name is its name in capitals.
 pub(crate) fn identity(name: &str, admin: bool) -> Identity {
     Identity {
         name: name.to_owned(),

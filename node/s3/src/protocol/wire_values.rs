@@ -1,4 +1,4 @@
-//! Small values between the wire and their internal form: names, ETags, times, numbers, opaque tokens.
+//! Converts small values between their wire form and their internal form: names, ETags, times, numbers, opaque tokens.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -66,7 +66,7 @@ pub(crate) fn unix_ms(timestamp: &Timestamp) -> u64 {
 /// The page size that the client requests, capped at `max`. The default is `max`.
 ///
 /// # Errors
-/// `InvalidArgument` for negative ones.
+/// `InvalidArgument` for a negative size.
 pub(crate) fn page_size(name: &'static str, value: Option<i32>, max: usize) -> S3Result<usize> {
     let Some(value) = value else { return Ok(max) };
     let negative = |_| {

@@ -95,8 +95,9 @@ impl Xml {
     fn content(&mut self, content: &impl SerializeContent) {
         let mut written = Vec::new();
         let result = content.serialize_content(&mut Serializer::new(&mut written));
-        debug_assert!(result.is_ok(), "a vector takes every byte");
-        self.push_escaped(&String::from_utf8_lossy(&written), is_control); // s3s escapes all other characters
+        debug_assert!(result.is_ok(), "writing to a vector failed");
+        // Escape only control characters, because s3s has already escaped the rest.
+        self.push_escaped(&String::from_utf8_lossy(&written), is_control);
     }
 
     fn close(&mut self, name: &str) {

@@ -1,9 +1,10 @@
-//! The small bodies: XML documents of DeleteObjects, CompleteMultipartUpload and the bucket settings. They are read to
-//! their end before s3s sees them, within a shared memory budget, because s3s would read them without a time limit,
-//! accept a DTD and respond 500 to a wrong hash.
+//! Reads small request bodies: the XML documents of DeleteObjects, CompleteMultipartUpload and the bucket settings.
+//! They are read completely, within a shared memory budget, before s3s sees them. s3s itself would read them without a
+//! time limit, accept a DTD, and respond 500 to a wrong hash.
 //!
-//! Invariants: all bytes in memory stay within the budget, or are counted in the slots of requests whose sender is not
-//! known yet; a body is passed on only if every digest in the request is correct.
+//! Invariants: every buffered byte is counted. Bodies of authenticated requests count against the budget, and other
+//! bodies against the separate limit for unauthenticated requests. A body is passed on only if every digest in the
+//! request is correct.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,7 +159,8 @@ where
 pub(crate) fn check_payload_hash(headers: &HeaderMap, bytes: &[u8]) -> S3Result<()> {
     let claimed = headers.get(PAYLOAD_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if bytes.is_empty() && claimed == HASH_OF_NOTHING {
-        return Ok(()); // most requests: skip the hash
+        // Most requests have no body, so this shortcut avoids computing a hash for them.
+        return Ok(());
     }
     match PayloadHash::from_hex(claimed).is_some_and(|claimed| claimed != PayloadHash::of(bytes)) {
         true => Err(fault_error(&BodyFault::PayloadHash)),
@@ -189,7 +191,8 @@ pub(crate) fn check_digests(headers: &HeaderMap, bytes: &[u8]) -> S3Result<()> {
         let text = "The XML you provided must not hold a document type, an entity or a CDATA section.";
         return Err(error(S3ErrorCode::MalformedXML, text));
     }
-    // s3s skips comments with any content, while the guard accepts only UTF-8: both have to read the same document.
+    // s3s accepts any bytes in an XML comment, but the authorisation check (`Guard`) can parse only UTF-8. Refuse other
+    // bytes, so that s3s never acts on a document that the check could not read.
     if std::str::from_utf8(bytes).is_err() {
         return Err(malformed_xml());
     }
@@ -205,7 +208,8 @@ pub(crate) fn content_md5(text: &str) -> S3Result<[u8; 16]> {
     value.ok_or_else(|| error(S3ErrorCode::InvalidDigest, "The Content-MD5 you specified was invalid."))
 }
 
-/// Whether there is a `<!` that does not begin a comment: s3s would skip its content, key names included.
+/// Whether the document has a `<!` that does not begin a comment (DTD, entity, CDATA). s3s would silently skip such a
+/// section, even if it contains a key name.
 fn has_declaration(bytes: &[u8]) -> bool {
     let mut rest = bytes;
     while let Some(at) = rest.windows(2).position(|pair| pair == b"<!") {
@@ -296,7 +300,7 @@ mod tests {
         let budget = XmlBudget::new(1024, 1024);
         let held = budget.room(4, false).await.unwrap();
         assert_eq!(budget.room(4, false).await.err().unwrap().code().as_str(), "SlowDown");
-        assert!(budget.room(4, true).await.is_ok(), "administrators have a reserve");
+        assert!(budget.room(4, true).await.is_ok(), "the administrators' reserve was not used");
         drop(held);
         assert!(budget.room(4, false).await.is_ok());
     }

@@ -1,5 +1,5 @@
-//! Checks a request before any of it is used: limits on headers, supported forms of signatures, that the signature
-//! covers everything which can change the request's meaning, and the form of its body.
+//! Checks a request before any of it is used. The headers must be within their limits, and the signature must have a
+//! supported form and cover everything that can change the request's meaning. The form of the body is checked too.
 //!
 //! `authentication` verifies the signature itself.
 //!
@@ -80,8 +80,9 @@ impl Admission {
         }
     }
 
-    /// Creates the body of a request whose head was admitted and whose signature is valid: that of an upload, or a
-    /// document, which is read during authorisation. `chunks` verifies the chunks of a signed body.
+    /// Creates the body of a request whose head was admitted and whose signature is valid. An upload is returned as a
+    /// stream. An XML document is returned unread, and is read during authorisation. `chunks` verifies the chunks of a
+    /// signed body.
     ///
     /// # Errors
     /// The error response.
@@ -149,9 +150,9 @@ impl Admission {
         Operation::of(&parts.method, resource, parts.uri.query().unwrap_or_default())
     }
 
-    /// Reads a body that the signature of the request covers, like those of IAM, STS and S3 Control: the sender is
-    /// known only afterwards. Its memory is reserved in the budget for documents only once the body is complete, so
-    /// that slow clients hold none.
+    /// Reads a body that is needed to verify the request's signature, as in IAM, STS and S3 Control. The sender is
+    /// known only afterwards. Memory in the budget for documents is reserved only once the body is complete, so that
+    /// slow clients hold none of it.
     ///
     /// # Errors
     /// The error response.
@@ -170,7 +171,8 @@ impl Admission {
 
     fn check_head(&self, parts: &Parts) -> S3Result<()> {
         self.check_size_and_path(parts)?;
-        check_digest(&parts.headers)?; // first, because no signature covers an unreadable value
+        // Check the digest before the signature, which would report an unreadable value as `SignatureDoesNotMatch`.
+        check_digest(&parts.headers)?;
         check_signature_form(parts, self.signature_v2)
     }
 
@@ -207,7 +209,8 @@ fn check_absent_body(parts: &Parts, kind: BodyKind) -> S3Result<()> {
         BodyKind::Xml => check_digests(&body_headers(parts), b""),
         BodyKind::Ignored | BodyKind::Upload => {
             check_payload_hash(&parts.headers, b"").map_err(|refused| match parts.headers.get(CONTENT_LENGTH) {
-                None if parts.method == Method::PUT => missing_length(), // the hash is of a non-empty body
+                // The signed hash belongs to a non-empty body, so the real mistake is the missing `Content-Length`.
+                None if parts.method == Method::PUT => missing_length(),
                 _ => refused,
             })
         }
@@ -245,7 +248,8 @@ fn form_of(parts: &Parts, chunks: Option<ChunkVerifier>) -> S3Result<BodyForm> {
     let frames = match (chunked, chunks) {
         (Chunked::UnsignedWithTrailer, _) => ChunkFrames::new(None),
         (_, Some(chunks)) => ChunkFrames::new(Some(chunks)),
-        (_, None) => return Err(header_not_implemented(PAYLOAD_HEADER)), // no signature that the chunks could continue
+        // Chunk signatures are chained to the request's signature, and this request has none that can start the chain.
+        (_, None) => return Err(header_not_implemented(PAYLOAD_HEADER)),
     };
     Ok(BodyForm::Chunked(Box::new(frames)))
 }
@@ -255,7 +259,7 @@ fn is_chunked(parts: &Parts) -> bool {
     parts.headers.get(PAYLOAD_HEADER).is_some_and(|value| value.as_bytes().starts_with(b"STREAMING-"))
 }
 
-/// Every percent sign begins an encoded byte.
+/// Whether every percent sign in the path is followed by two hex digits.
 fn is_percent_encoded(path: &str) -> bool {
     let is_hex =
         |digits: Option<&str>| digits.is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
@@ -347,12 +351,14 @@ fn check_signature_form(parts: &Parts, signature_v2: bool) -> S3Result<()> {
             if let Some(expires_s) = value("X-Amz-Expires") {
                 check_expiry(expires_s.parse().unwrap_or(0))?;
             }
-            let Some(signed) = value("X-Amz-SignedHeaders") else { return Ok(()) }; // `check_scope` reports it
+            // A missing `X-Amz-SignedHeaders` is reported later, by `check_scope`.
+            let Some(signed) = value("X-Amz-SignedHeaders") else { return Ok(()) };
             let signed = signed.replace("%3B", ";").replace("%3b", ";");
             // A URL is presigned before its body is known, so the header may come with the request.
             check_signed(parts, &signed, &[PAYLOAD_HEADER])
         }
-        None => Ok(()), // anonymous: `guard` decides
+        // The request is anonymous. Authorisation (`guard`) decides later whether it is allowed.
+        None => Ok(()),
     }
 }
 
@@ -391,7 +397,7 @@ fn check_date(headers: &HeaderMap, signed: &str) -> S3Result<()> {
     Err(error(S3ErrorCode::AccessDenied, "AWS authentication requires a valid Date or x-amz-date header"))
 }
 
-/// An empty digest is an invalid one; s3s would treat it as absent.
+/// Refuses an empty or unreadable `Content-MD5`. s3s would treat an empty one as absent.
 fn check_digest(headers: &HeaderMap) -> S3Result<()> {
     let is_unreadable = |value: &HeaderValue| value.is_empty() || value.to_str().is_err();
     if headers.get("content-md5").is_some_and(is_unreadable) {
@@ -424,13 +430,15 @@ fn check_signed(parts: &Parts, signed: &str, exempt: &[&str]) -> S3Result<()> {
 /// Whether the canonical request has a line for this name of `SignedHeaders`.
 fn is_covered(parts: &Parts, name: &str) -> bool {
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return false; // `HeaderMap` ignores case
+        // Refuse capitals explicitly, because the lookup in `HeaderMap` below ignores case.
+        return false;
     }
     let values = parts.headers.get_all(name);
     let is_text = |value: &HeaderValue| std::str::from_utf8(value.as_bytes()).is_ok();
     match values.iter().next() {
         Some(_) => values.iter().all(is_text),
-        None => name == "host" && parts.uri.authority().is_some(), // HTTP/2
+        // HTTP/2 has no `Host` header. It carries the host in the URI's authority.
+        None => name == "host" && parts.uri.authority().is_some(),
     }
 }
 

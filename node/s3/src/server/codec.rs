@@ -103,7 +103,7 @@ impl Codec {
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
             *response.body_mut() = Body::from(document);
         }
-        // s3s returns the same status for every successful request of an operation.
+        // s3s uses one fixed status per operation, so correct the cases in which S3 responds with another one.
         if is_head && response.headers().contains_key(CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }

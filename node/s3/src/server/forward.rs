@@ -1,10 +1,12 @@
-//! Requests that another datacenter handles for the client: those about an upload that was begun there
-//! (upload-has-one-datacenter), writes to a bucket that has its home there (home-takes-all-writes), reads of a session
-//! whose writes have not arrived here (session-waits-for-token).
+//! Forwards requests that another datacenter must handle for the client:
 //!
-//! This datacenter only authenticates the sender: a request with an invalid signature is refused, and so is an
-//! anonymous one that the bucket's ACLs and policies here do not allow. Everything else is decided in the other
-//! datacenter, by its S3 gateway, which receives the request through `ForwardedRequests` and not through a port.
+//! - requests about an upload that was begun there (upload-has-one-datacenter);
+//! - writes to a bucket that has its home there (home-takes-all-writes);
+//! - reads by a client whose earlier writes there have not arrived here yet (session-waits-for-token).
+//!
+//! This datacenter only authenticates the sender. It refuses a request with an invalid signature, and an anonymous
+//! request that the bucket's ACLs and policies here do not allow. The S3 gateway of the other datacenter decides
+//! everything else. It receives the request through `ForwardedRequests`, not through a port.
 //!
 //! The response to a write waits, within a limit, until this datacenter has applied what the other one has written, so
 //! that the client reads its own writes here (read-your-write-anywhere).
@@ -106,7 +108,8 @@ pub(crate) struct Forwarded;
 /// Responds to one request of a client.
 type Respond = Box<dyn Fn(Request<RequestBody>, Option<Peer>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// Receives forwarded requests from other datacenters, and those of the console; opened by `serve`.
+/// Passes requests to the S3 gateway that did not arrive at the S3 port: those of other datacenters and of the console.
+/// It works once `serve` has opened it.
 #[derive(Clone, Default)]
 pub struct ForwardedRequests(Arc<OnceLock<Respond>>);
 
@@ -191,7 +194,8 @@ pub(crate) async fn forwarded(
             forward.await_written(to, written).await;
             body
         }
-        // The header is missing if the response began before its result was known, or comes from an older release.
+        // The header is missing if the response began before its result was known, or comes from an older release. In
+        // that case, do the waiting at the end of the body.
         None => {
             let forward = Arc::clone(forward);
             let applied = async move { forward.await_written(to, WrittenPlaces::Many).await };
@@ -267,7 +271,7 @@ mod tests {
         let body = Body::from(Bytes::from_static(b"<Done/>")).boxed_unsync();
         let mut late = LateEnd { body, is_over: false, applied };
         assert_eq!(late.frame().await.unwrap().unwrap().into_data().unwrap(), "<Done/>");
-        assert!(late.frame().now_or_never().is_none(), "the writes have not arrived");
+        assert!(late.frame().now_or_never().is_none(), "the body ended before the writes arrived");
         arrive.send(()).unwrap();
         assert!(late.frame().await.is_none() && late.frame().await.is_none());
     }

@@ -5,8 +5,8 @@
 //! DELETE. The creation of a bucket is handled here, and requests about uploads have their own rule
 //! (upload-has-one-datacenter).
 //!
-//! Invariants: a request from another datacenter is never forwarded again; this node's catalog decides where a request
-//! goes, while the partition decides whether the write is accepted.
+//! Invariants: a request from another datacenter is never forwarded again. This node's catalog only decides where a
+//! request goes. The index partition that applies the write decides whether it is accepted.
 
 use http::{Method, Request};
 use meridian_object::Objects;
@@ -34,8 +34,8 @@ pub(crate) fn home_elsewhere<B>(
 fn is_write<B>(request: &Request<B>, key: &str) -> bool {
     let creates = request.method() == Method::PUT && key.is_empty() && !names_subresource(request.uri());
     let changes = matches!(*request.method(), Method::PUT | Method::POST | Method::DELETE);
-    // The signature of a form is in its body, which is not read before forwarding: the form is refused here, and the
-    // error names the home.
+    // A browser form is not forwarded. Its signature is in its body, so the sender can't be authenticated before
+    // forwarding. The form is refused here, with an error that names the home.
     let is_form = is_form(request.method(), request.uri(), request.headers());
     changes && !creates && !is_form && !names_upload(request.uri())
 }

@@ -4,8 +4,8 @@
 //! the same, and the SDKs check for it.
 //!
 //! Invariants: no head is sent before the request was authorised and its document was read
-//! (`RequestContext::set_working`); the work is cancelled with the response's body, like that of other requests whose
-//! client disconnects; the client gets one well-formed document.
+//! (`RequestContext::set_working`). If the client disconnects, the work is cancelled, as for any other request. The
+//! client gets one well-formed document.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_CompleteMultipartUpload.html>
 

@@ -1,4 +1,4 @@
-//! The report about each request when the headers of its response are ready: for metrics.
+//! The report that the gateway gives to metrics about each request, once the headers of its response are ready.
 
 use std::time::Duration;
 

@@ -15,7 +15,8 @@ use crate::protocol::object_errors::object_error;
 /// Headers that are copied from the successful response to the timeout error.
 const KEPT_HEADERS: [HeaderName; 2] = [ETAG, HeaderName::from_static("x-amz-version-id")];
 
-/// The acknowledgement that a request requires, with its slot among the waiting writes; reads require none.
+/// Determines whether a write must wait for other datacenters. If so, the result holds one of the limited slots for
+/// waiting writes. Reads never wait.
 ///
 /// # Errors
 /// `InvalidArgument`, `SlowDown`.
@@ -29,7 +30,7 @@ pub(crate) fn requested_ack(objects: Option<&Objects>, method: &Method, headers:
     }
 }
 
-/// The response, once other datacenters have the write, or the error.
+/// Waits until other datacenters have the write, and then returns its response.
 ///
 /// # Errors
 /// `RemoteAckTimeout` (503).

@@ -1,11 +1,12 @@
-//! One request, from hyper to its response: its id, the steps to its operation, and the common headers of responses.
+//! Takes one request from hyper to its response: assigns its id, runs the steps that lead to its operation, and adds
+//! the headers that all responses have.
 //!
 //! A request is parsed (`target`, `admission`), verified (`authentication`), routed to an `Operation`, authorised
 //! (`access`) and executed, each once. `codec` parses its parameters and writes the response with s3s.
 //!
-//! Invariants: every request gets a response with its id; a panic becomes a 500 and a log entry, never a lost
-//! connection; a connection whose client may still send an unread body is not used again, and the response announces
-//! that; the access log names operation, path and status, and no query, because it can contain a presigned signature.
+//! Invariants: every request gets a response with its id. A panic becomes a 500 and a log entry, never a lost
+//! connection. If the client may still send an unread body, the response has `Connection: close`. The access log has
+//! the operation, path and status, but not the query, which can contain a presigned signature.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -86,7 +87,7 @@ pub(crate) struct Responder {
 pub(crate) struct Store {
     /// Handles most GETs and PUTs without s3s.
     pub gateway: Gateway,
-    /// Handles forms posted to `/`.
+    /// Handles IAM and STS calls, which are forms posted to `/`.
     pub iam: Iam,
     /// Handles S3 Control requests for a bucket's tags, which Terraform sends.
     pub control: ControlTags,
@@ -128,7 +129,7 @@ impl Responder {
         let trace = RequestTrace::below(requested.as_ref().map_or(Ack::Local, AckTurn::ack), span.parent());
         let trace = if request.extensions().get::<Forwarded>().is_some() { trace.with_places() } else { trace };
         context.set_trace(trace.clone());
-        // A write keeps its slot among the writes that wait for other datacenters until its response.
+        // A write that waits for other datacenters needs a slot. `_turn` holds that slot until the response is ready.
         let (outcome, _turn) = match requested {
             Ok(turn) => (self.run_or_catch(request, context).await, Some(turn)),
             Err(refusal) => (Err(refusal), None),
@@ -147,7 +148,8 @@ impl Responder {
             if let Some(objects) = self.objects() {
                 add_bucket_headers(response.headers_mut(), context, objects);
             }
-            // A refused client gets no token, because it depends on the rows read for the decision.
+            // A refused client gets no causal token. The token reflects the rows that were read for the decision, so it
+            // would reveal something about them.
             if let Some(token) = trace.token_text().filter(|_| response.status() != StatusCode::FORBIDDEN) {
                 let token = HeaderValue::from_str(&token).expect("a token is hex digits");
                 response.headers_mut().insert(TOKEN_HEADER, token);
@@ -211,7 +213,8 @@ impl Responder {
         context: &Arc<RequestContext>,
     ) -> S3Result<Response<Body>> {
         let running = match is_proven_by_head(&request) {
-            true => self.run(request, context).boxed(), // boxed, so that only a pointer is moved
+            // Boxing keeps the large future off the stack, so that only a pointer is moved.
+            true => self.run(request, context).boxed(),
             false => self.run_unauthenticated(request, context).boxed(),
         };
         AssertUnwindSafe(running).catch_unwind().await.unwrap_or_else(|panic| {
@@ -240,8 +243,8 @@ impl Responder {
         self.store.as_ref().map(|store| &store.gateway.objects)
     }
 
-    /// `run` for a request that waits for its client before its sender is known. The request holds a slot, and may be
-    /// dropped in favour of newer requests.
+    /// Like `run`, for a request whose sender can't be identified from its head. The request holds a slot, and may be
+    /// evicted in favour of newer requests.
     async fn run_unauthenticated(
         &self,
         request: Request<RequestBody>,
@@ -356,7 +359,8 @@ impl Responder {
             _ => {}
         }
         let body = match context.xml() {
-            // The operation parses its list of parts itself, because s3s does not support every checksum in it.
+            // The operation parses the list of parts itself, because s3s does not support every checksum in it. So s3s
+            // gets only an empty document.
             Some(_) if authorized.operation() == Operation::CompleteMultipartUpload => {
                 Body::from(Bytes::from_static(b"<CompleteMultipartUpload/>"))
             }
@@ -392,12 +396,13 @@ impl Responder {
         self.authentication.verify(&mut head, context).await?;
         context.target.check()?;
         match context.principal() {
-            Some(_) => Ok(()), // the other datacenter authorises it
+            // A signed request is authorised by the other datacenter.
+            Some(_) => Ok(()),
             None => self.access.check_anonymous(operation.with_headers(&head.headers), &head, context).await,
         }
     }
 
-    /// The head of a read that belongs to a session, in case another region has to handle it.
+    /// Copies the head of a read that carries a causal token. The copy is needed if the read has to be forwarded later.
     fn session_read(&self, parts: &Parts) -> Option<Parts> {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let came_here = parts.extensions.get::<Forwarded>().is_none();
@@ -405,8 +410,8 @@ impl Responder {
         (is_read && came_here && is_in_session).then(|| parts.clone())
     }
 
-    /// Reads from the datacenter that wrote the data, if it did not arrive here within the time limit and that
-    /// datacenter can be reached (session-waits-for-token).
+    /// Forwards a read to the datacenter whose writes did not arrive here within the time limit
+    /// (session-waits-for-token). `None` if that is not possible.
     async fn read_elsewhere(&self, parts: Parts, context: &RequestContext) -> Option<Response<Body>> {
         let (forward, to) = (self.forward.as_ref()?, context.behind()?);
         if !forward.is_other_member(to) || context.principal().is_none() {
@@ -490,9 +495,10 @@ fn may_take_long<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// Whether bytes may follow this head on its connection. A client that expects `100 Continue` and gets the final
-/// response first can't tell whether the server still waits for the body, an empty one included: botocore then treats
-/// the next response on that connection as the one to this request. HTTP/2 has a stream for each request.
+/// Whether the client may still send body bytes on this connection. That is also assumed for an empty body with
+/// `Expect: 100-continue`. If such a client gets the final response first, it can't tell whether the server still waits
+/// for the body. botocore then mistakes the next response on the connection for the response to this request. HTTP/2 is
+/// not affected, because each request has its own stream.
 pub(crate) fn may_send_body(request: &Request<RequestBody>) -> bool {
     let expects = request.headers().contains_key(EXPECT);
     request.version() <= Version::HTTP_11 && (expects || !request.body().is_end_stream())

@@ -476,9 +476,9 @@ async fn a_copy_that_takes_long_begins_its_response_and_ends_it_with_its_documen
             None => assert!(root.starts_with("<CopyObjectResult") && root.contains("abc"), "{root}"),
             Some(code) => assert!(root.starts_with(&format!("<Error><Code>{code}</Code>")), "{root}"),
         }
-        assert_eq!(client.send(get("/photos/none")).await.status, 404, "the connection is used again");
+        assert_eq!(client.send(get("/photos/none")).await.status, 404, "the connection is not reusable");
     }
-    // A request that is not allowed does not begin, so it gets its own status however long the decision takes.
+    // A refused request never starts an early 200 response, so it gets its real status however long the decision takes.
     let wrong = Signed { secret: "wrong", ..Signed::new("") };
     let refused = server.send(wrong.request("PUT", "/photos/copy", &[("x-amz-copy-source", "photos/none")])).await;
     assert_eq!((refused.status, refused.code()), (403, "SignatureDoesNotMatch"));
@@ -517,7 +517,7 @@ async fn a_body_of_unknown_length_is_stored() {
     assert_eq!(client.send(get("/photos/a")).await.body, "hello");
     assert_eq!(client.send(chunked(unsigned, "0\r\n\r\n")).await.status, 200);
     assert_eq!(client.send(get("/photos/a")).await.body, "");
-    // A client that has hashed the body knows its length.
+    // With a signed hash, the length is required, because a client that has hashed the body knows its length.
     let refused = server.send(chunked(None, "5\r\nhello\r\n0\r\n\r\n")).await;
     assert_eq!((refused.status, refused.code()), (411, "MissingContentLength"));
     server.stop().await;
@@ -584,7 +584,8 @@ async fn a_running_request_ends_before_the_server_does() {
     client.0.write_all(&request[..request.len() - 2]).await.unwrap();
     client.0.flush().await.unwrap();
     let mut idle = server.connect().await;
-    assert_eq!(idle.send(get("/photos/a")).await.status, 404); // the server has read the previous bytes
+    // This round trip gives the server time to read the first client's bytes before it is stopped.
+    assert_eq!(idle.send(get("/photos/a")).await.status, 404);
     server.stop.send(()).unwrap();
     assert!(idle.is_closed().await);
     client.0.write_all(&request[request.len() - 2..]).await.unwrap();

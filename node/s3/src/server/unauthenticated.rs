@@ -17,7 +17,8 @@ pub(crate) fn is_proven_by_head<B>(request: &Request<B>) -> bool {
     let query = request.uri().query().unwrap_or_default();
     let is_signature = |pair: &str| pair.starts_with("X-Amz-Signature=") || pair.starts_with("Signature=");
     let is_signed = request.headers().contains_key(AUTHORIZATION) || query.split('&').any(is_signature);
-    // Forms of browsers, and requests to IAM and STS. Those to S3 Control have `ACCOUNT_HEADER`.
+    // A POST of this shape is a browser form, or a call to IAM or STS. S3 Control requests also need their body, and
+    // are recognised by `ACCOUNT_HEADER` below.
     let is_form = request.method() == Method::POST && (query.is_empty() || request.uri().path() == "/");
     is_signed && !is_form && !request.headers().contains_key(ACCOUNT_HEADER)
 }

@@ -85,7 +85,7 @@ fn the_iam_example_verifies_with_the_hash_of_its_body() {
         verifier.verify(&parts, &claim, &secret, hash.as_ref(), IAM_TIME_UNIX_MS)
     };
     assert_eq!(verify(Some(b"")), Ok(()));
-    assert_eq!(verify(Some(b"")), Ok(()), "the cached key verifies as well");
+    assert_eq!(verify(Some(b"")), Ok(()), "verification with the cached key failed");
     assert_eq!(verify(Some(b"x")), Err(VerifyError::Mismatch));
     assert_eq!(verify(None), Err(VerifyError::Payload));
 }

@@ -87,7 +87,7 @@ fn presigned_v2_urls_are_valid_for_their_request_until_they_expire() {
     let of_version = url("?x-id=a&versionId=a%2Bb&acl", "?acl&versionId=a+b");
     assert_eq!(check(&parts("PUT", &good, &[]), None, now), Ok(()));
     let repeated = [("content-type", "text/plain"), ("x-amz-meta-a", " 1 2 ")];
-    assert_eq!(check(&parts("PUT", &good, &repeated), None, now), Ok(()), "headers may be sent as well");
+    assert_eq!(check(&parts("PUT", &good, &repeated), None, now), Ok(()), "repeated headers were refused");
     assert_eq!(check(&parts("PUT", &good, &[]), None, now + 1), Err(VerifyError::Expired));
     assert_eq!(check(&parts("PUT", &of_version, &[]), None, now), Ok(()));
     for (method, uri, header) in [
@@ -115,7 +115,7 @@ fn presigned_v2_urls_are_valid_for_their_request_until_they_expire() {
     assert_eq!(
         check(&parts("PUT", &format!("{good}&_=1"), &[]), None, now),
         Ok(()),
-        "S3 does not sign what it does not know"
+        "an unknown parameter must not affect the signature"
     );
 }
 

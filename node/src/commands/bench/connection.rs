@@ -64,7 +64,8 @@ impl Connections {
         if let Some(connection) = self.open.get_mut(authority)
             && connection.ready().await.is_err()
         {
-            self.open.remove(authority); // the server has closed it
+            // The server has closed this connection, so a new one is opened below.
+            self.open.remove(authority);
         }
         let connection = match self.open.entry(authority.to_owned()) {
             Entry::Occupied(open) => open.into_mut(),
@@ -93,7 +94,8 @@ async fn connect(authority: &str, tls: Option<&TlsConnector>) -> Result<SendRequ
 
 async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<SendRequest<Content>> {
     let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection); // ends with the sender
+    // The task ends by itself when `sender` is dropped.
+    tokio::spawn(connection);
     Ok(sender)
 }
 

@@ -15,7 +15,7 @@ use meridian_sigv4::{PayloadHash, PayloadHasher};
 /// The size of the unique part at the end of each object.
 const OWN_SIZE_MAX: u64 = 64 << 10;
 
-/// A multiplicative hash: visits objects in an order without locality.
+/// A multiplicative hash of the turn number, so that consecutive turns access unrelated objects.
 pub fn scatter(turn: u64) -> u64 {
     turn.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16
 }

@@ -22,7 +22,7 @@ use super::workload::Workload;
 const BUCKET: &str = "meridian-bench";
 /// Keys of one LIST page.
 const PAGE_KEYS: usize = 1000;
-/// The number of PUTs in ten mixed operations.
+/// How many of every ten operations in the mixed workload are PUTs.
 const MIXED_PUTS_OF_TEN: u64 = 3;
 
 /// The target of requests and the credentials that sign them.
@@ -98,7 +98,7 @@ impl Load {
         bail!("create bucket {BUCKET}: {} {}", response.status, String::from_utf8_lossy(&response.body))
     }
 
-    /// The reason if this target has no blob API.
+    /// Probes the blob API. Returns the reason if it is not available.
     pub async fn no_blob_api(&self) -> Option<String> {
         self.assign(&mut Connections::new(&self.endpoints.tls)).await.err().map(|failure| format!("{failure:#}"))
     }
@@ -245,7 +245,7 @@ impl Client {
     async fn get_blob(&mut self, number: u64) -> Result<(u64, bool)> {
         let url = self.load.blobs.lock().get(usize::try_from(number)?).cloned().unwrap_or_default();
         if url.is_empty() {
-            bail!("it was not written: run blob-put before blob-get");
+            bail!("the blob was not written: run blob-put before blob-get");
         }
         let response = self.connections.call(Request::get(&url).body(Content::default())?).await?;
         self.verify(&response, number)

@@ -18,7 +18,8 @@ const BLOCK_BYTES: u64 = 512;
 pub fn cpu_of(process: u32) -> Result<Duration> {
     let path = format!("/proc/{process}/stat");
     let stat = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-    // Fields 14 and 15, counted after the command's closing bracket.
+    // `utime` and `stime` are fields 14 and 15. The command name (field 2) may contain spaces, so split only the text
+    // after its closing bracket.
     let behind = stat.rsplit_once(')').context("parse the stat file of a process")?.1;
     let fields: Vec<&str> = behind.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).context("read its ticks");
@@ -56,7 +57,8 @@ pub fn disk_of(directory: &Path) -> Result<Disk> {
     let mut disk = Disk::default();
     for entry in std::fs::read_dir(directory).with_context(|| format!("read {}", directory.display()))? {
         let path = entry?.path();
-        let Ok(metadata) = path.symlink_metadata() else { continue }; // the server has just deleted it
+        // Skip a file that the server has deleted since the directory was read.
+        let Ok(metadata) = path.symlink_metadata() else { continue };
         if metadata.is_dir() {
             let below = disk_of(&path)?;
             disk.bytes += below.bytes;

@@ -94,12 +94,12 @@ pub struct Report {
     pub endpoint: String,
     pub compared_endpoint: Option<String>,
     pub version: &'static str,
-    /// `optimised`, or `debug` where assertions are compiled in: figures of such a build are upper bounds.
+    /// `optimised`, or `debug` if assertions are compiled in. The times of a debug build are only upper bounds.
     pub build: &'static str,
     pub machine: String,
     pub cores: usize,
-    /// Runnable tasks of the machine at the start, averaged over a minute: above `cores`, other processes used the CPU
-    /// too.
+    /// The machine's one-minute load average at the start. A value above `cores` means that other processes competed
+    /// for the CPU.
     pub load_average: f64,
     pub size_bytes: u64,
     pub objects: u64,

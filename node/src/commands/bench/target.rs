@@ -133,7 +133,8 @@ impl Hosted {
     }
 }
 
-/// A base port whose first ports are free; below the range that the kernel uses for outgoing connections.
+/// Finds a base port at which five consecutive ports are free. It stays below the range that the kernel uses for
+/// outgoing connections.
 fn free_port_base() -> Result<u16> {
     for base in (10_000..32_000).step_by(100).rev() {
         let free = (0..5).all(|offset| std::net::TcpListener::bind(("127.0.0.1", base + offset)).is_ok());

@@ -36,7 +36,7 @@ impl Workload {
         matches!(self, Self::BlobPut | Self::BlobGet)
     }
 
-    /// Writes each object once, however long that takes; the other workloads run for a fixed time.
+    /// Whether the workload writes each object once, however long that takes. The other workloads run for a fixed time.
     pub fn writes_once(self) -> bool {
         matches!(self, Self::Put | Self::LargePut | Self::BlobPut)
     }

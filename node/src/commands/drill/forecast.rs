@@ -16,7 +16,7 @@ pub struct Forecast {
     pub at_ms: u64,
     /// The headline of `replication status`.
     pub state: String,
-    /// Replication is critical already.
+    /// Whether replication is in a critical state before the drill begins.
     pub is_degraded: bool,
     /// Acknowledged writes that no other datacenter has completely; an upper bound.
     pub writes_without_copy: u64,

@@ -1,8 +1,8 @@
 //! Determines which acknowledged writes would be lost with a datacenter. A write is lost if the other datacenters
 //! together do not have its log entry or all of its bytes.
 //!
-//! Pure. Invariant: data that one survivor has counts for all survivors, because survivors pass entries and bytes on to
-//! each other.
+//! This module does no I/O. Invariant: data that one surviving datacenter has counts for all survivors, because they
+//! pass entries and bytes on to each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,8 @@ impl Saved {
     }
 }
 
-/// The positions after which writes may be missing. Writes that every survivor has completely are safe.
+/// For each partition, the log position up to which every survivor has all writes completely. Only later writes can be
+/// lost.
 pub fn doubtful_from(positions: &[DrillPosition]) -> Vec<DrillPlace> {
     let mut least: BTreeMap<u16, (u32, u64)> = BTreeMap::new();
     for (partition, incarnation, sequence) in positions.iter().flat_map(|position| &position.whole) {
@@ -136,7 +137,7 @@ mod tests {
         assert_eq!((losses.writes, losses.objects, losses.bytes), (2, 2, 20));
         assert_eq!((losses.oldest_ms, losses.newest_ms), (Some(1008), Some(1009)));
         losses.add(&Saved::new(&positions), vec![write(12, 50)]);
-        assert_eq!((losses.writes, losses.objects), (3, 2), "the same key again");
+        assert_eq!((losses.writes, losses.objects), (3, 2), "a repeated key must count as one object");
     }
 
     #[test]

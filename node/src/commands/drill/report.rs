@@ -125,8 +125,8 @@ impl DrillReport {
         let caught_up = result.caught_up_after_ms.map_or_else(|| "not within an hour".to_owned(), short_duration);
         let _ = write!(
             text,
-            "| every datacenter had everything again after | {caught_up} |\n| survivors behind {lost}, at most | {} |\n\
-             | concurrent writes of both sides that lost | {} |\n\
+            "| all datacenters had caught up after | {caught_up} |\n| survivors behind {lost}, at most | {} |\n\
+             | writes that lost a conflict across the cut | {} |\n\
              | acknowledged writes that would have been lost | {} |\n",
             short_duration(result.behind_ms_max),
             result.conflicts,

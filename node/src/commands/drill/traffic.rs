@@ -1,7 +1,7 @@
 //! Counts the requests of clients that a datacenter served and refused, from the `/metrics` of its nodes.
 //!
-//! Invariants: requests of operators and health checks do not count; a node that restarts begins at zero, and loses
-//! only what it had counted since the last sample.
+//! Invariants: requests of operators and health checks do not count. If a node restarts, its counters begin at zero,
+//! and only the requests since the last sample are missed.
 
 use std::collections::BTreeMap;
 
@@ -107,7 +107,8 @@ mod tests {
         assert_eq!((traffic.served(), traffic.refused()), (0, 0));
         traffic.look(metrics(130, 7));
         assert_eq!((traffic.served(), traffic.refused()), (30, 2));
-        traffic.look(metrics(4, 1)); // it has restarted
+        // Lower counts mean that the node has restarted.
+        traffic.look(metrics(4, 1));
         assert_eq!((traffic.served(), traffic.refused()), (34, 3));
         let refusals = Refusals { gateway: "s3".into(), operation: "Forwarded".into(), status: 503, count: 3 };
         assert_eq!(traffic.refusals(), [refusals]);

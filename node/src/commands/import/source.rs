@@ -197,7 +197,7 @@ pub async fn copy_settings(client: &AdminClient, store: &Store, bucket: &str) ->
     for setting in SETTINGS {
         match source.text("", setting).await {
             Ok(text) => settings.push((setting, text)),
-            // None is set, or the store does not have such settings.
+            // The setting is not set, or the other store does not support it.
             Err(error) if error.is_missing() || error.is_unknown_request() => {}
             Err(error) => return Err(anyhow::Error::from(error).context(format!("read the {setting} of {bucket}"))),
         }
@@ -211,7 +211,8 @@ pub async fn copy_settings(client: &AdminClient, store: &Store, bucket: &str) ->
     let mut left_out = left_out(&source, bucket).await?;
     for (setting, text) in settings {
         if setting == "versioning" && !text.contains("<Status>") {
-            continue; // it was never enabled
+            // Versioning was never enabled in the other store, so there is nothing to set.
+            continue;
         }
         let (status, refusal) = client.s3(Method::PUT, &format!("/{bucket}?{setting}"), &[], text.into()).await?;
         if !status.is_success() {

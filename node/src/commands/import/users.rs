@@ -41,7 +41,8 @@ pub async fn import_users(connection: &ConnectionArgs, export: &Path, dry_run: b
     };
     if !dry_run {
         let client = AdminClient::connect(connection)?;
-        // The buckets of an import belong to the administrator: users of its account can be given access by policies.
+        // The buckets of an import belong to the administrator. So the users are created in the administrator's
+        // account, where their policies can give them access to these buckets.
         let mut creation = Creation { client: &client, iam: &iam, left_out: Vec::new() };
         creation.groups().await?;
         for user in &iam.users {
@@ -85,7 +86,8 @@ impl Creation<'_> {
         };
         let created: Result<Created> = self.client.send(Method::POST, "/admin/v1/users", Some(&request)).await;
         if !self.keep_existing(&format!("user {}", user.name), created)? {
-            // Either an earlier import created this user, or another user has the same name.
+            // The user exists. Continue only if it has the same first access key, which shows that an earlier import
+            // created it. Otherwise it is another user with the same name.
             let known: Vec<KeyInfo> = self.client.get(&format!("{path}/keys")).await.unwrap_or_default();
             if !known.iter().any(|known| first.is_some_and(|first| first.access_key == known.access_key)) {
                 return Ok(());
@@ -102,7 +104,8 @@ impl Creation<'_> {
             let key_path = format!("{path}/keys/{}", encode(&key.access_key));
             self.client.send::<Value>(Method::PUT, &key_path, Some(&json!({ "active": false }))).await?;
         }
-        // Policies that deny something come first. Without them, the other policies would allow more than before.
+        // Attach the policies that deny something first, and stop if one fails. Without them, the other policies would
+        // allow more than they did in MinIO.
         let denies = |name: &String| self.iam.policies.get(name).is_some_and(|document| document.contains("\"Deny\""));
         let (denying, allowing): (Vec<&String>, Vec<&String>) = user.policies.iter().partition(|name| denies(name));
         for policy in denying {
@@ -133,8 +136,8 @@ impl Creation<'_> {
         given.is_ok()
     }
 
-    /// Returns whether the item was created. A repeated import finds items that an earlier import created, and some
-    /// names or keys are not valid here.
+    /// Returns whether the item was created. Two kinds of failure are only reported and do not stop the import: the
+    /// item already exists, or its name or key is not valid here.
     fn keep_existing<T>(&mut self, what: &str, created: Result<T>) -> Result<bool> {
         match created {
             Ok(_) => Ok(true),

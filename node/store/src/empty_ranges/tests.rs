@@ -1,5 +1,5 @@
-//! Compares scans with a model that has no ranges, and counts what scans pass. In tests a range is recorded after four
-//! passed rows, and only a few ranges are kept, so that ranges are often recorded and evicted.
+//! Compares scans with a model that has no ranges, and counts the deleted rows that scans step over. In tests a range
+//! is recorded after four such rows, and only a few ranges are kept, so that ranges are often recorded and evicted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -204,7 +204,7 @@ fn a_queue_is_scanned_without_passing_what_was_deleted() {
     let row = |number: u32| [b"queue/".as_slice(), &number.to_be_bytes()].concat();
     let commit = |number, value| store.commit(GROUP, &WriteSet::from([(row(number), value)])).unwrap();
     let counters = PerfContext::default();
-    // The number of rows found, and of deleted ones passed.
+    // Returns the number of rows found, and the number of deleted rows that the scan stepped over.
     let scan = || {
         let count = || {
             counters.metric(PerfMetric::InternalDeleteSkippedCount)

@@ -260,7 +260,8 @@ fn range_deletes_affect_only_their_range() {
 
 #[test]
 fn lookups_in_a_large_table_do_not_read_the_whole_filter() {
-    const ROWS: u32 = 200_000; // a filter of 250 KB
+    // This many rows need a bloom filter of 250 KB, which is larger than the cache.
+    const ROWS: u32 = 200_000;
     const CACHE_BYTES: usize = 128 << 10;
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path(), &SharedMemory::new(CACHE_BYTES, 32 << 20)).unwrap();

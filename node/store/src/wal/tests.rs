@@ -133,7 +133,8 @@ fn a_missing_unsynced_record_before_others_is_a_torn_tail() {
     let directory = tempfile::tempdir().unwrap();
     let path = closed_store(directory.path(), 3, 4);
     let log = fs::read(last_log(&path)).unwrap();
-    let needle = vec![4u8; 900]; // row 4, written only by the close; row 5 after it is intact
+    // Damage row 4, which only the close has synced. Row 5 after it stays intact.
+    let needle = vec![4u8; 900];
     let at = log.windows(needle.len()).position(|window| window == needle).unwrap();
     let mut torn = log;
     torn[at..at + 500].fill(0);

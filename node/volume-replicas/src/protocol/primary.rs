@@ -1,8 +1,9 @@
 //! The primary of a volume: decides which batches are sent, and what is committed.
 //!
-//! It first starts the session on each secondary. The volume accepts appends only if all secondaries and the primary's
-//! own file end at the same offset; everything before that offset is then on all replicas, and so committed. Otherwise
-//! a batch was in flight when the previous session ended, and the volume has to be sealed.
+//! The primary first starts its session (see `Session`) on each secondary. The volume accepts appends only if all
+//! secondaries and the primary's own file end at the same offset; everything before that offset is then on all
+//! replicas, and so committed. Otherwise a batch was in flight when the previous session ended, and the volume has to
+//! be sealed.
 //!
 //! Invariants:
 //! - `committed` ≤ what is durable here and on each secondary, is the end of a batch, and never decreases.
@@ -89,7 +90,7 @@ struct Link {
     sent: u64,
 }
 
-/// See the module.
+/// The state machine of a volume's primary. It performs no I/O.
 #[derive(Debug, Clone)]
 pub struct Primary {
     phase: Phase,
@@ -168,7 +169,7 @@ impl Primary {
             Event::SessionLost { node, attempt } => {
                 let Some(link) = self.links.get_mut(&node).filter(|link| link.attempt == attempt) else { return };
                 if attempt == BEGIN_ATTEMPTS_MAX {
-                    return self.fail(format!("node {} loses the session again and again", node.0), effects);
+                    return self.fail(format!("node {} has lost the session too often", node.0), effects);
                 }
                 (link.begun, link.attempt) = (false, attempt + 1);
                 effects.push(Effect::Begin { node, attempt: attempt + 1 });
@@ -196,7 +197,8 @@ impl Primary {
         let known = if opening {
             end == self.durable
         } else {
-            // Restarted during the session: it must end at the end of a batch and have everything it acknowledged.
+            // The secondary restarted during the session. Its file must end at a batch boundary, and contain everything
+            // that it acknowledged.
             end >= link.acknowledged && (end == link.acknowledged || self.in_flight.contains(&end))
         };
         if !known {

@@ -107,7 +107,7 @@ impl<P: Plant> Sealing<P> {
             }
         }
         for (node, length) in reports {
-            // seal-keeps-acknowledged: all replicas acknowledged these bytes, so this one has lost them.
+            // seal-keeps-acknowledged: every replica once had `known` bytes, so a shorter replica has lost data.
             let known = if self.plant.has(Planted::WipedReplicaBelieved) { 0 } else { known };
             if length < known {
                 decision.failed.push((node, format!("it has {length} bytes, and {known} were committed")));

@@ -23,7 +23,7 @@ pub type Request = u64;
 /// Why a call was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
-    #[error("the volume is at epoch {current}, the call is of {requested}")]
+    #[error("the volume is at epoch {current}, but the call names epoch {requested}")]
     WrongEpoch {
         current: Epoch,
         #[serde(rename = "asked")]
@@ -34,7 +34,7 @@ pub enum Refused {
     UnknownSession,
     #[error("the replica ends at {end}, the batch is for {offset}")]
     WrongOffset { end: u64, offset: u64 },
-    #[error("too many batches wait")]
+    #[error("too many batches are waiting")]
     Busy,
     #[error("the replica has failed: {0}")]
     Failed(String),
@@ -93,7 +93,7 @@ struct Held {
     committed: u64,
 }
 
-/// See the module.
+/// The state machine of a volume's secondary. It performs no I/O.
 #[derive(Debug, Clone)]
 pub struct Secondary<P: Plant = Sound> {
     plant: P,
@@ -103,7 +103,7 @@ pub struct Secondary<P: Plant = Sound> {
     durable: u64,
     committed: u64,
     writing: Option<Held>,
-    /// By offset.
+    /// Batches that wait for earlier batches, by offset.
     held: BTreeMap<u64, Held>,
     /// Requests for a new session, which starts when the write in progress has ended.
     beginning: Vec<Request>,

@@ -125,7 +125,8 @@ impl World {
         node.life += 1;
         let Some(file) = &node.file else { return };
         if file.fenced || file.sealed {
-            return; // there is no core for it: the file responds
+            // A fenced or sealed replica needs no core, because calls are answered from its file.
+            return;
         }
         let (durable, committed) = (file.data.len() as u64, file.committed);
         if at == PRIMARY {
@@ -199,7 +200,7 @@ impl World {
                 }
                 primary::Effect::Commit { to } => {
                     let file = self.nodes[PRIMARY as usize].file.as_mut().expect("a primary has its file");
-                    assert!(!file.fenced, "a fenced primary acknowledges late");
+                    assert!(!file.fenced, "a fenced primary acknowledged an append");
                     file.committed = to;
                     self.acknowledged = file.data[..to as usize].to_vec();
                 }
@@ -245,7 +246,8 @@ impl World {
         let node = NodeId(at);
         let began = self.nodes[at as usize].batches.remove(&request).is_none();
         if attempt == 0 {
-            return; // a `Notify`
+            // Attempt 0 marks a `Notify`, whose response the primary ignores.
+            return;
         }
         let event = match outcome {
             Ok(end) if began => primary::Event::Begun { node, attempt, end },
@@ -419,8 +421,9 @@ impl World {
                     let at = self.random.below(u64::from(NODES)) as u32;
                     if !self.nodes[at as usize].life.is_multiple_of(2) {
                         self.crash(at);
-                        // Not during a seal: the only replica that it reached could be wiped, and with it bytes that no
-                        // other node knows of. That would be two failures at once, which requires one more replica.
+                        // Never wipe a disk during a seal. The seal may have reached only this replica, and chosen
+                        // bytes that no other node has. Surviving two such failures at once would take one more
+                        // replica.
                         if !wiped && self.sealing.is_none() && self.chance(3) {
                             wiped = true;
                             self.nodes[at as usize].file = None;
@@ -438,7 +441,8 @@ impl World {
                     self.nodes[at].cut = !self.nodes[at].cut;
                 }
                 55..=57 if self.reported => self.seal(),
-                58 if self.chance(30) => self.reported = true, // by an operator, or because the primary is silent
+                // A seal can also be requested by an operator, or because the primary is silent.
+                58 if self.chance(30) => self.reported = true,
                 _ => {}
             }
         }

@@ -51,7 +51,7 @@ async fn secondaries_learn_the_committed_length_without_further_appends() {
         changed.changed().await.unwrap();
     }
     assert_eq!(volumes.role(volume(1)), Some(ReplicaRole::Secondary));
-    assert_eq!(volumes.read(fid(1, 1), 0..100).await.unwrap(), content(1, 100), "the secondary must serve it");
+    assert_eq!(volumes.read(fid(1, 1), 0..100).await.unwrap(), content(1, 100), "a local read must work");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,7 +71,8 @@ async fn a_primary_knows_the_outcome_of_its_own_writes_until_it_restarts() {
     assert_eq!(unknown(&cluster), [volume(1)], "outcomes from before a restart must be unknown");
 }
 
-/// A secondary learns up to 100 ms after the write that the needle is committed. A delete before that must not miss it.
+/// A secondary may learn only 100 ms after a write that the needle is committed. A delete that arrives earlier must
+/// still delete the needle there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_right_after_its_write_reaches_every_replica() {
     let mut cluster = Cluster::start(2).await;
@@ -93,7 +94,8 @@ async fn a_delete_right_after_its_write_reaches_every_replica() {
 async fn one_sync_per_replica_completes_all_waiting_appends_in_order() {
     let mut cluster = Cluster::start(2).await;
     cluster.create(1).await;
-    cluster.append(P, 1, 1000, 10).await.unwrap(); // the session has started
+    // Start the primary's session before the disk is stalled.
+    cluster.append(P, 1, 1000, 10).await.unwrap();
     let (primary, secondary) = (cluster.nodes[&P].disk.clone(), cluster.nodes[&S].disk.clone());
     primary.stall(".data");
     let replicas = cluster.replicas(P).clone();
@@ -104,7 +106,7 @@ async fn one_sync_per_replica_completes_all_waiting_appends_in_order() {
     let first = append(0);
     let stalled = primary.clone();
     tokio::task::spawn_blocking(move || stalled.wait_for_stalled()).await.unwrap();
-    // The stalled sync and a few more succeed: 200 appends do not need a sync each.
+    // Allow only a few more syncs before one fails. The 200 appends can succeed only if they share syncs.
     primary.plan(Fault::Sync, ".data", 8);
     secondary.plan(Fault::Sync, ".data", 8);
     let others: Vec<_> = (1..=200).map(append).collect();
@@ -234,7 +236,8 @@ async fn unknown_callers_and_other_epochs_are_rejected() {
     let refused = elsewhere.append(volume(1), NeedleKey(2), COOKIE, content(2, 10)).await.unwrap_err();
     assert!(said(refused).contains("the call is of another cluster"));
 
-    cluster.begin_seal(1); // the registry is ahead of the files
+    // Raise the epoch in the registry only, so that calls name a newer epoch than the files have.
+    cluster.begin_seal(1);
     let refused = cluster.append(S, 1, 2, 10).await.unwrap_err();
     assert!(refused.take_another());
     assert!(said(refused).contains("the volume is at epoch 1, not 2"));

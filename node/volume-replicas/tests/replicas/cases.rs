@@ -34,8 +34,8 @@ async fn filled(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// The writer switches to another volume at once; then the failed one is sealed, all nodes reconcile, and all replicas
-/// are compared.
+/// The common end of the failure tests. Appends to another volume, seals the failed volume, lets all nodes reconcile,
+/// and compares all replicas.
 async fn end_well(mut cluster: Cluster, leader: meridian_types::NodeId) {
     let at = *cluster.nodes.keys().next().unwrap();
     if cluster.nodes.len() == 3 {
@@ -65,7 +65,7 @@ async fn primary_killed_during_an_append() {
     cluster.kill(P).await;
     disk.resume();
     assert!(lost.await.unwrap().unwrap_err().take_another());
-    // A gateway on another node detects that by itself.
+    // An append through another node must also detect that the primary is down.
     assert!(cluster.append(S, 1, 51, 10).await.unwrap_err().take_another());
     end_well(cluster, S).await;
 }
@@ -167,7 +167,8 @@ async fn node_killed_during_a_seal() {
     cluster.boot(P).await;
     assert!(cluster.append(P, 1, 60, 10).await.unwrap_err().take_another(), "a fence must survive a restart");
     assert_eq!(cluster.seal(S, 1).await.unwrap(), decision.length, "the next leader chose another length");
-    cluster.kill(S).await; // after the decision, before or after its end
+    // Kill the second leader too, after it has decided the length.
+    cluster.kill(S).await;
     cluster.boot(S).await;
     cluster.boot(T).await;
     end_well(cluster, P).await;
@@ -176,14 +177,15 @@ async fn node_killed_during_a_seal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_primary_acknowledges_nothing_once_fenced() {
     let mut cluster = started().await;
-    cluster.nodes[&P].port.cut(true); // the seal reaches the others only
+    // Cut off the primary, so that the seal fences only the secondaries.
+    cluster.nodes[&P].port.cut(true);
     cluster.nodes[&P].disk.stall(".data");
     let late = appending(cluster.replicas(P), 50, 9000);
     wait_until_stalled(&cluster, P).await;
     let length = cluster.seal(S, 1).await.unwrap();
     let disk = cluster.nodes[&P].disk.clone();
     disk.resume();
-    // Its registry may be outdated: it continues to write, and the fenced secondaries refuse it.
+    // The primary has missed the fence and continues to write. The fenced secondaries must refuse its batches.
     let later = appending(cluster.replicas(P), 51, 100);
     let (late, later) = (late.await.unwrap(), later.await.unwrap());
     assert!(later.is_err(), "a fenced primary has acknowledged");
@@ -192,7 +194,8 @@ async fn a_partitioned_primary_acknowledges_nothing_once_fenced() {
         cluster.acknowledged.push((1, 50, 9000));
     }
     cluster.nodes[&P].port.cut(false);
-    cluster.reconcile().await; // truncates bytes beyond the sealed length before it serves
+    // The old primary now truncates its bytes beyond the sealed length.
+    cluster.reconcile().await;
     cluster.check().await;
 }
 
@@ -253,7 +256,8 @@ async fn a_wiped_secondary_is_ignored_and_receives_a_new_copy() {
     cluster.boot(S).await;
     cluster.seal(P, 1).await.unwrap();
     cluster.reconcile().await;
-    cluster.seal(S, 2).await.unwrap(); // it has no file of that volume either
+    // The wiped node has lost its file of volume 2 as well.
+    cluster.seal(S, 2).await.unwrap();
     cluster.reconcile().await;
     cluster.check().await;
 }
@@ -320,8 +324,7 @@ async fn failed_sync_on_any_replica() {
         cluster.nodes[&node].disk.plan(Fault::Sync, ".data", 0);
         assert!(cluster.append(P, 1, 50, 5000).await.unwrap_err().take_another());
         cluster.wait_for_report(1).await;
-        // failed-sync-is-final: its disk records nothing more, including the fence; the replica counts as silent or
-        // failed.
+        // failed-sync-is-final: the failed disk can't record the fence, so its replica counts as silent or failed.
         let epoch = cluster.begin_seal(1);
         let decision = cluster.replicas(T).seal(volume(1), epoch, 0).await.unwrap();
         assert!(!decision.complete.contains(&node));

@@ -1,5 +1,5 @@
-//! Nodes of one datacenter in this process, each with its own directory, disk with planned faults, port and `Replicas`;
-//! and a registry that stands in for control.
+//! A test cluster: the nodes of one datacenter in this process. Each node has its own directory, fault-injecting disk,
+//! port and `Replicas`. An in-memory volume registry stands in for the control group.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -65,7 +65,7 @@ fn members() -> Members {
     Members::new(own.chain([(other, "node-3.dc-b.meridian".to_owned())]))
 }
 
-/// The contents of the registry, shared by all nodes; a node can be excluded from updates.
+/// The contents of the registry, shared by all nodes.
 #[derive(Default)]
 struct Registry {
     volumes: BTreeMap<VolumeId, Placement>,
@@ -188,7 +188,8 @@ impl Cluster {
     /// A node without replicas, known to the others.
     pub fn gateway(&self, node: NodeId) -> Replicas {
         let identity = self.identity(&server_name(&node_name(node), &datacenter_name()));
-        let address = SocketAddr::from(([127, 0, 0, 1], 1)); // it is never called
+        // A dummy address is enough, because no node calls the gateway.
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
         self.registry.registry.lock().nodes.insert(node, address);
         self.stranger(node, identity, CLUSTER)
     }
@@ -288,7 +289,7 @@ impl Cluster {
         }
     }
 
-    /// Raises the epoch as the registry does, once.
+    /// Raises the epoch of an open volume, as the registry does. A repeated call returns the same epoch.
     pub fn begin_seal(&self, counter: u32) -> Epoch {
         let mut registry = self.registry.registry.lock();
         let placement = registry.volumes.get_mut(&volume(counter)).unwrap();
@@ -298,7 +299,7 @@ impl Cluster {
         placement.epoch
     }
 
-    /// Seals a volume as control's leader does, run by `leader`. Returns the length.
+    /// Seals a volume from the node `leader`, as the leader of the control group would. Returns the length.
     pub async fn seal(&self, leader: NodeId, counter: u32) -> Result<u64, ReplicaError> {
         let epoch = self.begin_seal(counter);
         let decision = self.replicas(leader).seal(volume(counter), epoch, 0).await?;

@@ -1,5 +1,5 @@
-//! A bulk port for tests: mutual TLS and HTTP/1.1, with every request passed to the replicas. While it is cut it
-//! accepts connections and never responds.
+//! A bulk port for tests: mutual TLS and HTTP/1.1, with every request passed to the replicas. While the port is cut (a
+//! simulated network partition), it accepts connections and never responds.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -32,7 +32,8 @@ impl Port {
         let acceptor = TlsAcceptor::from(tls);
         let seen = cut.subscribe();
         let task = tokio::spawn(async move {
-            let mut connections = JoinSet::new(); // dropped with the port: a kill ends them
+            // This task owns the connections, so that killing the port closes them too.
+            let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let (acceptor, handler, mut seen) = (acceptor.clone(), Arc::clone(&handler), seen.clone());
                 connections.spawn(async move {

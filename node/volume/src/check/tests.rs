@@ -11,7 +11,8 @@ use super::*;
 use crate::{VolumeHeader, damaged_parts};
 
 const GENERATION: FileGeneration = FileGeneration(0);
-const SPAN: usize = 136; // of a needle of 100 bytes
+// The bytes of the file that a needle with 100 bytes of data occupies.
+const SPAN: usize = 136;
 const NEEDLES: u64 = 50;
 const DELETED: u64 = 7;
 
@@ -103,7 +104,8 @@ async fn a_check_finds_changed_bytes_of_live_needles_and_no_others() {
         set.shutdown().await;
         drop(set);
         let set = open(disk);
-        set.recheck_damage(id()).await.unwrap(); // the journal still lists it
+        // The recheck is needed because the journal still lists the repaired ranges as damaged.
+        set.recheck_damage(id()).await.unwrap();
         assert_eq!(set.damaged_volumes(), []);
         assert_reads(&set).await;
     }
@@ -121,7 +123,8 @@ async fn a_lost_end_is_repaired_whether_or_not_the_node_was_running() {
         disk.corrupt(&path("data"), |bytes| bytes.truncate(64 + 30 * SPAN + 9));
         if restarts {
             for _ in 0..2 {
-                set = open(disk.clone()); // the second time the file has its length again
+                // The first open restores the file's length. The second must still list the damage.
+                set = open(disk.clone());
                 let status = set.state(id()).unwrap();
                 assert_eq!((status.damaged.len(), status.failed), (20, None));
             }
@@ -173,7 +176,8 @@ async fn a_bad_sector_damages_only_its_own_needle() {
     let disk = FaultDisk::new(SimulatedDisk::new());
     let set = filled(disk.clone(), true).await;
     let mut check = set.check(id(), 0).await.unwrap();
-    disk.plan(Fault::Read, ".data", 0); // the large read ahead fails, and so does the needle alone
+    // Fail two reads: the large read-ahead, and the retry that reads only the needle.
+    disk.plan(Fault::Read, ".data", 0);
     disk.plan(Fault::Read, ".data", 0);
     let part;
     (check, part) = check.step(1 << 20).await.unwrap();

@@ -12,7 +12,7 @@ async fn appends_after_a_close_get_greater_timestamps() {
     let mut changed = set.changed();
     for key in 0..50 {
         changed.borrow_and_update();
-        let closed = clock.wall().plus_ms(key % 3 * 40); // also ahead of the wall clock
+        let closed = clock.wall().plus_ms(key % 3 * 40); // some of these timestamps are in the future
         set.close_through(closed);
         assert!(set.state(volume(1)).unwrap().closed >= closed);
         let appended = append(&set, 1, key, 10).await.unwrap();

@@ -150,7 +150,8 @@ async fn a_power_cut_during_startup_loses_nothing() {
         for _ in 0..3 {
             disk.cut_power_after(random.below(6));
             let directory = std::path::Path::new(crate::setup::DIRECTORY);
-            let _ = meridian_volume::VolumeSet::open(directory, disk.clone(), clock.clone()); // may fail
+            // The power cut may make this start fail, so the result is ignored.
+            let _ = meridian_volume::VolumeSet::open(directory, disk.clone(), clock.clone());
             disk.restore(random.below(u64::MAX));
         }
         check(seed, &disk, &clock, &responded).await;

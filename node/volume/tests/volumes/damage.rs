@@ -10,7 +10,8 @@ use meridian_volume::{VolumeError, VolumeSet};
 
 use crate::setup::{append, assert_reads, clock, fid, header, open, path, volume};
 
-const SPAN: usize = 136; // of a needle of 100 bytes
+// The bytes of the file that a needle with 100 bytes of data occupies.
+const SPAN: usize = 136;
 
 /// A volume of `count` needles of 100 bytes, each its own group commit.
 async fn filled(disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, count: u64) -> Arc<VolumeSet> {
@@ -74,7 +75,8 @@ async fn an_index_rebuild_lists_damage_and_keeps_all_other_needles() {
                 disk.corrupt(&path(1, "index"), |bytes| bytes[64 + 60] ^= 1); // the second block
             }
             for _ in 0..2 {
-                let set = open(&disk, &clock); // the second time from the journal that the first start has written
+                // The second start reads the journal that the first start has rebuilt.
+                let set = open(&disk, &clock);
                 let status = set.state(volume(1)).unwrap();
                 assert_eq!((status.committed, status.failed), (committed, None));
                 assert_eq!(status.damaged.len(), 1, "byte {at}: {:?}", status.damaged);
@@ -131,7 +133,8 @@ async fn damage_in_the_last_acknowledged_needle_is_not_truncated() {
         if clean {
             set.shutdown().await;
         }
-        drop(set); // otherwise as after a kill: the page cache has everything
+        // Without a shutdown this simulates a kill, after which the page cache still has all data.
+        drop(set);
         flip(&disk, 64 + 2 * SPAN + 60);
         if clean {
             disk.remove(&path(1, "index")).unwrap(); // the state file still has the committed length
@@ -197,7 +200,8 @@ async fn needles_that_contain_a_volume_file_do_not_confuse_a_rebuild() {
     set.append(volume(1), NeedleKey(50), crate::setup::COOKIE, copy.clone()).await.unwrap();
     append(&set, 1, 51, 100).await.unwrap();
     drop(set);
-    flip(&disk, 64 + 10 * SPAN + 4); // the header of the object: a rebuild searches for needles inside it
+    // Damage the outer needle's header, so that the rebuild searches its data for needles.
+    flip(&disk, 64 + 10 * SPAN + 4);
     disk.remove(&path(1, "index")).unwrap();
     let set = open(&disk, &clock);
     let status = set.state(volume(1)).unwrap();

@@ -98,7 +98,8 @@ async fn a_full_disk_rejects_the_append_and_keeps_the_volume_intact() {
         assert_eq!(inner.content(&path(1, "data")).unwrap().len(), 64 + 136);
         append(&set, 1, 2, 100).await.unwrap(); // there is space again
         disk.plan(Fault::NoSpace { bytes }, ".index", 0);
-        append(&set, 1, 3, 100).await.unwrap(); // without the journal only the next start is slower
+        // The append succeeds, because a missing journal entry only slows the next start.
+        append(&set, 1, 3, 100).await.unwrap();
         append(&set, 1, 4, 100).await.unwrap();
         disk.plan(Fault::NoSpace { bytes }, ".deletes", 0);
         assert!(matches!(set.delete(fid(1, 1)).await, Err(VolumeError::DiskFull(_))));

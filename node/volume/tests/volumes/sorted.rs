@@ -42,7 +42,7 @@ async fn a_needle_of_a_sealed_volume_takes_at_most_2_bytes_of_memory() {
 async fn a_needle_is_found_with_one_more_read_and_a_start_reads_no_needles() {
     let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
     fill(&open(&disk, &clock), 5000, 8).await;
-    drop(open(&disk, &clock)); // it sorts the index
+    drop(open(&disk, &clock)); // opening a sealed volume sorts its index
     for _ in 0..2 {
         // Startup reads the header of the index journal, and the first page and the directory of the sorted index.
         // A GET reads one more page of the sorted index. Any further read fails.
@@ -105,7 +105,8 @@ async fn a_sorted_index_that_is_damaged_or_gone_is_replaced() {
         damage(&disk, &sorted(&disk));
         check(&open(&disk, &clock), &format!("damage {number} before a start")).await;
     }
-    disk.remove(&path(1, "index")).unwrap(); // the data alone is enough
+    // The index must be recoverable from the data file alone.
+    disk.remove(&path(1, "index")).unwrap();
     check(&open(&disk, &clock), "without its index journal").await;
 }
 

@@ -175,7 +175,8 @@ async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts()
             append(&set, 1, key, length).await.unwrap();
             expected.live.insert(key, length);
             if random.below(20) == 0 {
-                follow(&set, &mirror, 100_000).await; // it continues from here later
+                // Mirror a prefix now, so that a later copy may resume in the middle of a gap.
+                follow(&set, &mirror, 100_000).await;
             }
         }
         set.seal(volume(1), Epoch(2)).await.unwrap();
@@ -190,14 +191,15 @@ async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts()
             }
             if random.below(2) == 0 {
                 disk.cut_power_after(random.below(12));
-                let _ = punch(&set, 1).await; // it fails in the middle, or ends just before
+                // Ignore the result, because the power cut may or may not interrupt the call.
+                let _ = punch(&set, 1).await;
                 disk.restore(random.below(1 << 30));
                 set = open(&disk, &clock);
                 expected.check(&set, &format!("{what}, after a power cut")).await;
             }
             if random.below(3) == 0 {
                 disk.cut_power_after(random.below(7));
-                let _ = set.sort_index(volume(1)).await; // as above
+                let _ = set.sort_index(volume(1)).await; // the power cut may interrupt it
                 disk.restore(random.below(1 << 30));
                 set = open(&disk, &clock);
                 expected.check(&set, &format!("{what}, after a power cut while its index was sorted")).await;
@@ -207,7 +209,7 @@ async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts()
             }
             if random.below(4) == 0 {
                 disk.cut_power_after(random.below(20));
-                let _ = pack(&set, 1).await; // as above
+                let _ = pack(&set, 1).await; // the power cut may interrupt it
                 disk.restore(random.below(1 << 30));
                 set = open(&disk, &clock);
                 expected.check(&set, &format!("{what}, after a power cut while it was packed")).await;
@@ -218,7 +220,8 @@ async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts()
             punch(&set, 1).await.unwrap();
             expected.check(&set, &what).await;
             if random.below(3) == 0 {
-                disk.corrupt(&path(1, "index"), |bytes| bytes.truncate(64)); // the data alone is enough
+                // Empty the index journal. The index must be recoverable from the data file alone.
+                disk.corrupt(&path(1, "index"), |bytes| bytes.truncate(64));
                 drop(set);
                 set = open(&disk, &clock);
                 expected.check(&set, &format!("{what}, without its index")).await;
@@ -316,7 +319,7 @@ async fn a_damaged_needle_of_a_packed_volume_is_repaired() {
     disk.restore(4);
     let mirror = open(&disk, &clock);
     append(&source, 1, 10, 3000).await.unwrap();
-    follow(&source, &mirror, 1 << 20).await; // it still grows
+    follow(&source, &mirror, 1 << 20).await; // a packed mirror must still accept new needles
     for key in 1..=10 {
         assert_eq!(mirror.read(fid(1, key), 0..3000).await.is_ok(), ![1, 4, 5, 9].contains(&key), "needle {key}");
     }
@@ -332,7 +335,8 @@ async fn a_copy_of_a_volume_with_gaps_is_whole() {
     }
     let length = source.seal(volume(1), Epoch(2)).await.unwrap();
     for key in (0..100).filter(|key| key / 10 % 2 == 1) {
-        source.delete(fid(1, key)).await.unwrap(); // the last one too: the file ends with a gap
+        // This includes the last needle, so the file ends with a gap.
+        source.delete(fid(1, key)).await.unwrap();
     }
     punch(&source, 1).await.unwrap();
     let copy = open(&disk, &clock);

@@ -1,6 +1,6 @@
 //! The fixtures of the link tests: an authority, a served node, and a proxy that can drop all traffic.
 
-// Each test file uses a different part of this.
+// Each test file uses only some of these fixtures, so the rest would be reported as dead code.
 #![allow(dead_code)]
 
 use std::sync::Arc;
@@ -24,9 +24,9 @@ use tokio::task::JoinHandle;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Response, Status};
 
-/// The node that is served.
+/// The certificate name of the server node.
 pub const NAME: &str = "n1.dc-a.meridian";
-/// The name in the certificate of the node that tests present as their own.
+/// The certificate name that the tests use as clients.
 pub const CALLER_NAME: &str = "n2.dc-a.meridian";
 /// A body that the served node accepts only from a client with the certificate of `CALLER_NAME`.
 pub const CERTIFIED: &[u8] = b"certified";
@@ -45,7 +45,7 @@ pub fn members() -> Members {
     Members::new(names.iter().enumerate().map(|(node, name)| (peer(node), (*name).to_owned())))
 }
 
-/// Short enough that tests see them expire.
+/// Link timeouts that are short enough to expire during a test.
 pub fn timings() -> LinkTimings {
     LinkTimings {
         connect_timeout: Duration::from_secs(2),

@@ -87,7 +87,7 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     assert_eq!(c.propose(put("d", 9)), Outcome::Incomplete);
     assert_eq!(c.apply(&Command::Close(time(500))), Response::Closed(Timestamp::ZERO));
     while !merge_part(&mut c, &b, 200).has_all_rows() {
-        assert_eq!(c.cursor(1).position.sequence, Sequence::ZERO, "no cursor moves before the last row");
+        assert_eq!(c.cursor(1).position.sequence, Sequence::ZERO, "a cursor moved before the last row");
     }
     end(&mut c);
     assert_eq!(visible(&c), visible(&b));
@@ -126,7 +126,7 @@ fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
     let heads = (a.head_of(dc(1)).position.sequence.0, b.head_of(dc(2)).position.sequence.0);
     cut(&mut a, 1, heads.0);
     cut(&mut b, 2, heads.1);
-    assert_eq!(a.rows_of(b'l').len(), 1, "the last entry stays");
+    assert_eq!(a.rows_of(b'l').len(), 1, "the last entry must stay");
     // Stable times don't release the tombstone before b has it.
     let through = a.cursor(2).applied_through;
     settle(&mut a, through);
@@ -206,7 +206,7 @@ fn late_parts_and_other_copies_change_nothing() {
     c.apply(&Command::EndCopyPhase { began: BEGAN, phase: CopyPhase::Rows });
     assert_eq!(c.kv, before);
     let again = start(&mut c, CopyReason::AwayTooLong);
-    assert_eq!((again.reason, again.rows), (CopyReason::Joining, 1), "a copy in progress continues");
+    assert_eq!((again.reason, again.rows), (CopyReason::Joining, 1), "a copy in progress must continue");
     // Without a copy there is nothing to merge.
     let mut idle = Group::new(2);
     assert_eq!(copied(idle.apply(&Command::Adopt(Box::new(part(&a, &Bytes::new(), 1))))), (None, None));
@@ -268,7 +268,7 @@ fn rows_that_no_partition_can_have_are_refused_together() {
     assert_eq!(copied(c.apply(&Command::Adopt(Box::new(good)))).1, None);
 }
 
-/// The rows of a source that merges copied rows itself may be newer than everything in its logs.
+/// If the source is itself merging a copy, its rows may be newer than everything in its logs.
 #[test]
 fn later_writes_are_stamped_above_all_copied_rows() {
     let (mut a, mut b, mut c) = (Group::new(1), Group::new(2), Group::new(3));
@@ -287,7 +287,7 @@ fn a_partition_knows_without_its_copy_row_that_it_is_incomplete() {
     start(&mut c, CopyReason::Joining);
     assert!(is_incomplete(&c) && !merge_part(&mut c, &a, usize::MAX).is_done() && is_incomplete(&c));
     c.apply(&Command::EndCopyPhase { began: BEGAN, phase: CopyPhase::Rows });
-    assert!(is_incomplete(&c), "its own log may be missing");
+    assert!(is_incomplete(&c), "the partition must stay incomplete until its own log is restored");
     end(&mut c);
     assert!(!is_incomplete(&c));
     start(&mut a, CopyReason::AwayTooLong);

@@ -72,7 +72,7 @@ fn concurrent_creates_merge_into_one_bucket_and_record_lost_settings() {
     b.pull(&a);
     for catalog in [&a, &b] {
         let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
-        assert_eq!((row.id, row.owner.as_str()), (id(0), "alice"), "the first creator owns it");
+        assert_eq!((row.id, row.owner.as_str()), (id(0), "alice"), "the first creator must own the bucket");
         assert_eq!((row.settings.versioning, row.updated), (Versioning::Suspended, stamp(1, 2)));
         let conflicts = queries::conflicts(&catalog.kv, None, 9).unwrap();
         let lost: Vec<_> = conflicts
@@ -110,7 +110,7 @@ fn settings_change_and_replicate() {
     a.pull(&b);
     let row = queries::bucket(&a.kv, &name()).unwrap().unwrap();
     assert_eq!((row.settings, row.created, row.updated), (settings.clone(), stamp(1, 1), stamp(2, 2)));
-    assert!(queries::conflicts(&a.kv, None, 9).unwrap().is_empty(), "the change followed the creation");
+    assert!(queries::conflicts(&a.kv, None, 9).unwrap().is_empty(), "sequential changes must not conflict");
 }
 
 fn document(kind: DocumentKind, text: &str) -> Operation {

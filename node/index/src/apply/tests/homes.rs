@@ -1,5 +1,5 @@
-//! Homes: which datacenter's partitions accept a bucket's mutations (home-takes-all-writes), and moves under a write
-//! freeze (freeze-bucket-everywhere).
+//! Tests of home datacenters. If a bucket has a home, only that datacenter accepts its mutations
+//! (home-takes-all-writes). The home moves under a write freeze (freeze-bucket-everywhere).
 
 use meridian_types::{BucketId, BucketName};
 
@@ -39,7 +39,7 @@ fn only_the_home_accepts_mutations() {
     assert_eq!(a.propose(delete("k")), elsewhere);
     assert_eq!(a.propose(create_upload("v", upload_id(1, 2))), elsewhere);
     let abort = Operation::AbortUpload { bucket: BUCKET, key: crate::testing::key("u"), upload };
-    assert_eq!(a.propose(abort), Outcome::Aborted, "an earlier upload can still be aborted");
+    assert_eq!(a.propose(abort), Outcome::Aborted, "an earlier upload must still be abortable");
     assert_eq!(takes(&mut b), Ok(()));
     // The home's writes are applied everywhere, because they have already happened.
     a.pull(&b);
@@ -92,7 +92,8 @@ fn conditions_at_the_new_home_see_writes_of_the_old_one() {
     assert!(matches!(a.propose(put_if("k", 1, Condition::Absent)), Outcome::Stored { .. }));
     write_freeze(&mut a, attempt(1, 2), true);
     write_freeze(&mut b, attempt(1, 2), true);
-    b.pull(&a); // the move waits for this
+    // A real move waits until the new home has all writes of the old one.
+    b.pull(&a);
     for group in [&mut a, &mut b] {
         settle(group, attempt(1, 2), home(7, 1, Some(2)));
     }
@@ -135,7 +136,7 @@ fn a_home_changes_only_under_the_write_freeze_of_the_same_attempt() {
     raise(&mut catalog, 1);
     assert_eq!(catalog.propose(under(attempt(1, 2), moved(2))), Outcome::Frozen);
     assert_eq!(catalog.propose(under(attempt(1, 1), moved(2))), Outcome::BucketUpdated);
-    assert_eq!(catalog.propose(under(attempt(1, 1), moved(3))), Outcome::Frozen, "an attempt commits only once");
+    assert_eq!(catalog.propose(under(attempt(1, 1), moved(3))), Outcome::Frozen, "an attempt must commit only once");
     let home = home_of(&catalog).unwrap();
     assert_eq!(home.datacenter, Some(dc(2)));
     // A change of other settings keeps the home.

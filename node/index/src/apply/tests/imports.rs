@@ -44,7 +44,7 @@ fn group(datacenter: u8) -> Group {
 fn imported_versions_take_their_places_below_all_writes() {
     let (mut one, mut two) = (group(1), group(2));
     one.propose(put_in(VersionMode::Versioned, "a", 9));
-    // In any order, and more than once.
+    // Import the versions out of order, and each of them twice.
     for (rank, number, time) in [(1, 3, 7), (1, 1, 5), (2, 4, 7), (1, 2, 6)] {
         let mode = at(MODIFIED_MS + time, rank);
         assert!(matches!(one.propose(import(mode, number, MODIFIED_MS + time)), Outcome::Stored { .. }));
@@ -65,7 +65,7 @@ fn an_import_follows_its_source_until_a_client_writes() {
     let mut one = group(1);
     let stored = |outcome| matches!(outcome, Outcome::Stored { .. });
     assert!(stored(one.propose(import(VersionMode::Null, 1, MODIFIED_MS))));
-    assert!(stored(one.propose(import(VersionMode::Null, 2, MODIFIED_MS + 1))), "it changed at the source");
+    assert!(stored(one.propose(import(VersionMode::Null, 2, MODIFIED_MS + 1))), "a change must be imported");
     assert_eq!(one.propose(import(VersionMode::Null, 2, MODIFIED_MS + 1)), Outcome::PreconditionFailed);
     one.propose(annotate("a", None, Change::LegalHold(false)));
     assert_eq!(one.propose(import(VersionMode::Null, 3, MODIFIED_MS + 2)), Outcome::PreconditionFailed, "annotated");
@@ -84,8 +84,8 @@ fn a_write_elsewhere_wins_over_a_later_import() {
     two.pull(&one);
     for group in [&one, &two] {
         assert_eq!(group.object("a").unwrap().body().unwrap().etag, body(5).etag);
-        assert!(group.rows_of(b'k').is_empty(), "no conflict: the source still has it");
-        assert_eq!(group.rows_of(b'q').len(), 1, "the imported bytes are reclaimed");
+        assert!(group.rows_of(b'k').is_empty(), "a losing import must not count as a conflict");
+        assert_eq!(group.rows_of(b'q').len(), 1, "the imported bytes must be queued for reclaim");
     }
 }
 
@@ -159,7 +159,7 @@ fn what_an_import_has_removed_can_come_back() {
         assert_eq!(
             queries::version_row(&one.kv, BUCKET, &key("a"), version).unwrap(),
             None,
-            "its tombstone is released"
+            "its tombstone must be released"
         );
     }
 }
@@ -197,5 +197,5 @@ fn places_have_the_order_of_the_source() {
     let places = [(0, 1), (MODIFIED_MS, 0), (MODIFIED_MS, 1), (MODIFIED_MS, u16::MAX), (MODIFIED_MS + 1, 0)];
     let places: Vec<_> = places.into_iter().map(|(modified_ms, rank)| imported_place(modified_ms, rank)).collect();
     assert!(places.is_sorted_by(|one, other| one < other), "{places:?}");
-    assert!(imported_place(u64::MAX, u16::MAX).timestamp.unix_ms() < 1_722_500_000_000, "August 2024");
+    assert!(imported_place(u64::MAX, u16::MAX).timestamp.unix_ms() < 1_722_500_000_000, "not before August 2024");
 }

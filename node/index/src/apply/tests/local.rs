@@ -163,8 +163,8 @@ fn versions_are_kept_and_the_greatest_stamp_is_current() {
     assert_eq!((etag(&group), group.row("a").unwrap().kind), (None, VersionKind::DeleteMarker));
     assert!(matches!(group.propose(put_if("a", 4, Condition::Absent)), Outcome::Stored { replaced: false, .. }));
     assert_eq!(etag(&group), Some(body(4).etag));
-    assert_eq!(group.rows_of(b'o').len(), 4, "the null version and three others");
-    assert_eq!(group.rows_of(b'q').len(), 1, "only the null version was superseded");
+    assert_eq!(group.rows_of(b'o').len(), 4, "expected the null version and three others");
+    assert_eq!(group.rows_of(b'q').len(), 1, "only the null version may be superseded");
 }
 
 #[test]
@@ -229,12 +229,12 @@ fn a_new_incarnation_continues_the_sequence_and_the_hash_chain() {
     let before = queries::log_head(&group.kv, dc(1)).unwrap();
     group.apply(&Command::RaiseIncarnation { to: Incarnation(3) });
     group.apply(&Command::RaiseIncarnation { to: Incarnation(2) });
-    assert_eq!(queries::log_head(&group.kv, dc(1)).unwrap(), before, "no entry yet");
+    assert_eq!(queries::log_head(&group.kv, dc(1)).unwrap(), before, "the head must not move without an entry");
     group.propose(put("a", 2));
     let position = queries::log_head(&group.kv, dc(1)).unwrap().position;
     assert_eq!((position.incarnation, position.sequence), (Incarnation(3), Sequence(2)));
     let entries = queries::log_entries(&group.kv, dc(1), Incarnation(0), Sequence(2), 9, usize::MAX).unwrap();
-    assert_eq!(entries.len(), 1, "a cursor of the old incarnation finds the new one's entries");
+    assert_eq!(entries.len(), 1, "a cursor of the old incarnation must find the entries of the new incarnation");
     assert_eq!(position.hash, before.position.hash.chain(&entries[0]));
     let mut peer = Group::new(2);
     peer.pull(&group);
@@ -272,7 +272,7 @@ fn remembered_requests_are_bounded() {
     );
     let last = RequestId([9; 16]);
     group.submit(Proposal { request: last, stamp: stamp(2, 1), operation: put("b", 1) });
-    assert_eq!(group.kv.get(&keys::request(first.request)).unwrap(), None, "the oldest is forgotten");
+    assert_eq!(group.kv.get(&keys::request(first.request)).unwrap(), None, "the oldest must be forgotten");
     assert!(group.kv.get(&keys::request(last)).unwrap().is_some());
     assert_eq!((group.rows_of(b'i').len(), group.rows_of(b'j').len()), (1, 1));
 }

@@ -53,7 +53,7 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
     assert!(matches!(take(&mut new, &old, "a", "b", name), Outcome::Stored { replaced: false, .. }));
     assert!(old.object("a").is_some() && new.object("b").is_some());
     assert_eq!(end(&mut old, "a", version, name, true), Outcome::LoanEnded);
-    assert_eq!(end(&mut old, "a", version, name, true), Outcome::LoanEnded, "a repetition changes nothing");
+    assert_eq!(end(&mut old, "a", version, name, true), Outcome::LoanEnded, "a retry must change nothing");
     assert!(old.object("a").is_none() && queries::open_loans(&old.kv, 1).unwrap().is_empty());
     assert_eq!(new.object("b").unwrap().body().unwrap().etag, etag);
     assert_eq!(dead_chunks(&mut old), 0);
@@ -93,7 +93,8 @@ fn a_survivor_that_has_only_the_new_name_removes_the_old_one() {
     assert_eq!(other_old.propose(remove), Outcome::LoanEnded);
     assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "the name was removed twice");
     assert_eq!((dead_chunks(&mut other_old), queries::state(&other_old.kv).unwrap().conflicts), (0, 0));
-    // The datacenter was only cut off: both removals are the same row.
+    // The first datacenter was only cut off, and now reconnects. Its removal and the survivor's must yield the same
+    // row.
     other_old.pull(&old);
     old.pull(&other_old);
     assert_eq!(old.row("a").map(|row| row.stamp), other_old.row("a").map(|row| row.stamp));
@@ -161,7 +162,7 @@ fn a_rename_that_was_given_up_can_not_happen_later() {
     assert_eq!(take(&mut new, &old, "a", "b", name), not_taken);
     old.propose(delete("a"));
     assert_eq!(dead_chunks(&mut old), 0, "lent chunks must not be deleted");
-    assert_eq!(drop_reclaimed(&mut old), 0, "its row waits, because its chunks are still to be deleted");
+    assert_eq!(drop_reclaimed(&mut old), 0, "the row of a lent version must not be reclaimable");
     end(&mut old, "a", version, name, false);
     assert_eq!((dead_chunks(&mut old), new.object("b")), (1, None));
 }
@@ -207,7 +208,7 @@ fn the_loans_of_a_frozen_bucket_end() {
     }
 }
 
-/// The outcome of the first attempt was forgotten, so the second one was applied too.
+/// A put is applied twice, because the outcome of its first attempt was no longer remembered.
 #[test]
 fn a_repeated_write_does_not_take_the_bytes_of_a_renamed_object_with_it() {
     for is_moved_first in [true, false] {

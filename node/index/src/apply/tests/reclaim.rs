@@ -38,7 +38,7 @@ fn reclaimed_rows_are_dropped_only_past_the_stable_data_time() {
     assert!(queries::reclaimable_after(&group.kv, None, time(1), 9).unwrap().is_empty());
     assert!(queries::reclaimable_after(&group.kv, Some(&rows[0]), time(9), 9).unwrap().is_empty());
     assert_eq!(group.apply(&Command::Reclaimed { rows: rows.clone() }), Response::Done);
-    assert_eq!(group.rows_of(b'q').len(), 1, "the second one is not stable yet");
+    assert_eq!(group.rows_of(b'q').len(), 1, "the row that is not stable yet must stay");
     stable(&mut group, 3);
     group.apply(&Command::Reclaimed { rows });
     assert!(group.rows_of(b'q').is_empty());
@@ -62,7 +62,8 @@ fn chunks_that_a_second_attempt_refers_to_are_live() {
     }
 }
 
-/// Another datacenter may have both attempts, and not yet the write that replaced the second one.
+/// A put is applied twice and then overwritten. Its chunks must be queued with the second attempt, because another
+/// datacenter may have both attempts but not yet the overwrite.
 #[test]
 fn chunks_of_a_repeated_request_wait_for_the_successor_of_its_second_attempt() {
     let mut group = Group::new(1);
@@ -111,7 +112,7 @@ fn logs_are_trimmed_behind_what_is_released_and_keep_their_last_entry() {
     let hash = |group: &Group, at| queries::entry_hash_at(&group.kv, dc(1), Incarnation(0), Sequence(at)).unwrap();
     let (second, third) = (hash(&group, 2), hash(&group, 3));
     assert!(!trim(&mut group, 1, 9));
-    assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(1), "nothing is released");
+    assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(1), "unreleased entries were trimmed");
     stable(&mut group, 3);
     trim(&mut group, 1, 2);
     assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(3));
@@ -162,7 +163,7 @@ fn tombstones_move_out_of_the_way_of_listings() {
     for name in ["late", "again", "late"] {
         group.propose(delete(name));
     }
-    assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (1, 2), "an earlier one stays where it is");
+    assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (1, 2), "an older tombstone must not move");
     for name in ["early", "late", "again"] {
         assert!(group.row(name).is_some_and(|row| row.kind == VersionKind::Tombstone), "{name}");
     }
@@ -174,7 +175,7 @@ fn tombstones_move_out_of_the_way_of_listings() {
     let listed = queries::list(&group.kv, BUCKET, &query).unwrap().entries;
     assert_eq!(listed.iter().map(|object| object.key.as_str()).collect::<Vec<_>>(), ["again"]);
 
-    // A removed version, and one that arrives after its removal.
+    // The tombstone of a removed version is also stored separately.
     group.propose(put_in(versioned, "v", 5));
     let stamp = group.object("v").unwrap().stamp;
     group.propose(remove("v", VersionId::Stamp(stamp)));
@@ -207,7 +208,7 @@ fn new_rows_refer_to_no_needle_behind_the_horizon() {
     assert_eq!(group.propose(part(4)), Outcome::TookTooLong);
     assert!(matches!(group.propose(delete("a")), Outcome::Deleted { existed: true, .. }));
 
-    // An upload's parts have their rows already: an object may be made of them at any time.
+    // Parts that are already stored may be completed into an object even if they are older than the horizon.
     let parts = vec![PartChoice { number: 2, etag: "0".repeat(32) }];
     let (mode, condition, checksums) = (VersionMode::Null, Condition::None, Vec::new());
     let complete =

@@ -70,7 +70,7 @@ fn writes_after_a_merge_get_greater_stamps() {
     a.pull(&b);
     assert_eq!(a.object("x").unwrap().body().unwrap(), &body(2));
     for group in [&a, &b] {
-        assert!(queries::conflicts(&group.kv, None, 9).unwrap().is_empty(), "the writer had seen the old version");
+        assert!(queries::conflicts(&group.kv, None, 9).unwrap().is_empty(), "sequential writes must not conflict");
     }
 }
 
@@ -109,7 +109,7 @@ fn late_entries_do_not_undo_a_delete() {
     assert_eq!(c.row("x").unwrap().kind, VersionKind::Tombstone);
     c.pull(&a);
     assert_eq!(c.object("x"), None);
-    assert!(queries::conflicts(&c.kv, None, 9).unwrap().is_empty(), "the delete had seen the write");
+    assert!(queries::conflicts(&c.kv, None, 9).unwrap().is_empty(), "a delete after a write must not conflict");
     assert_eq!(c.rows_of(b'q').len(), 1, "a write that loses on arrival must be queued");
 }
 
@@ -169,7 +169,7 @@ fn a_batch_with_an_invalid_entry_is_rejected_entirely() {
     let cases = [
         (entry(stamp(5, 1), newer.into()), "newest known"),
         (entry(stamp(5, 1), Bytes::new()), "empty"),
-        (entry(stamp(5, 1), object(VersionMode::Versioned, VersionKind::Tombstone)), "no version"),
+        (entry(stamp(5, 1), object(VersionMode::Versioned, VersionKind::Tombstone)), "tombstone as a new"),
         (entry(stamp(5, 1), bucket(&mut Group::catalog(1))), "does not belong"),
         (entry(stamp(5, 3), good.clone()), "stamp of origin 3"),
         (Bytes::from_static(b"no record"), "entry 1"),

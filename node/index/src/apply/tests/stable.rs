@@ -39,8 +39,8 @@ fn tombstones_are_removed_when_settled_not_when_only_stable() {
     );
 }
 
-/// A comparison with another datacenter replaces the damaged row later. If the command failed, the partition would stop
-/// for ever.
+/// A damaged row must not fail the command, because that would stop the partition for ever. A comparison with another
+/// datacenter replaces the row later.
 #[test]
 fn a_damaged_row_stays_and_others_are_released() {
     let mut group = Group::new(1);

@@ -67,7 +67,7 @@ fn queued_parts(group: &Group) -> Vec<(u16, Part)> {
 #[test]
 fn completed_uploads_consist_of_the_selected_parts() {
     let (mut group, upload) = uploading();
-    assert_eq!(group.rows_of(b'l').len(), 0, "uploads are in no log");
+    assert_eq!(group.rows_of(b'l').len(), 0, "uploads must not be logged");
     let outcome = group.propose(complete(upload, &[(1, 1), (2, 2), (5, 5)]));
     let mut md5s = Md5::new();
     for number in [1u128, 2, 5] {
@@ -98,7 +98,7 @@ fn completed_uploads_consist_of_the_selected_parts() {
     });
     assert_eq!(body.parts, sizes);
     assert_eq!(queries::log_head(&group.kv, dc(1)).unwrap().position.sequence, Sequence(1));
-    assert_eq!(queued_parts(&group), [(3, part(3, 10))], "the part left out is reclaimed");
+    assert_eq!(queued_parts(&group), [(3, part(3, 10))], "the unused part must be queued for reclaim");
     assert_eq!((group.rows_of(b'u').len(), group.rows_of(b'p').len()), (0, 0));
 }
 
@@ -112,7 +112,7 @@ fn the_largest_object_fits_in_a_row_and_a_log_entry() {
     for number in numbers.clone() {
         let size = size.min(left);
         left -= size;
-        // Its chunks are in two volumes, because the first was full.
+        // Each part has two runs of chunks, as if its first volume had filled up.
         let (first, rest) = (5, (size - 5 * whole).div_ceil(whole) - 1);
         let chunks = vec![
             ChunkRef { whole_before: first - 1, ..chunk(u64::from(number) << 40, whole as u32) },
@@ -138,7 +138,7 @@ fn repeated_completion_returns_the_same_response() {
     assert_eq!(group.propose(complete(upload, &[(1, 1)])), outcome);
     group.apply(&Command::WriteFreeze { bucket: BUCKET, attempt: attempt(1, 1), raised: true });
     assert_eq!(group.propose(complete(upload, &[(2, 2)])), outcome);
-    assert_eq!(group.object("k").unwrap().body().unwrap().size, 1099, "the later write stands");
+    assert_eq!(group.object("k").unwrap().body().unwrap().size, 1099, "the later write must stay");
     assert_eq!(group.rows_of(b'l').len(), 2);
 }
 
@@ -210,7 +210,7 @@ fn a_write_freeze_refuses_uploads_but_allows_aborts() {
     assert_eq!(group.propose(create_upload("k", upload_id(1, 8))), Outcome::Frozen);
     assert_eq!(group.propose(put_part(upload, 1, part(1, 1))), Outcome::Frozen);
     assert_eq!(group.propose(complete(upload, &[(1, 1)])), Outcome::Frozen);
-    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap(), "a bucket with only uploads is empty");
+    assert!(queries::bucket_is_empty(&group.kv, BUCKET).unwrap(), "a bucket with only uploads must be empty");
     assert_eq!(group.propose(abort(upload)), Outcome::Aborted);
 }
 

@@ -91,7 +91,7 @@ fn names_ids_addresses_and_access_keys_are_unique() {
     let renamed = Profile { display_name: "Al".to_owned(), ..profile("other", "al@x") };
     assert_eq!(catalog.propose(change("al", UserChange::Profile(renamed))), Outcome::UserStored);
     let al = queries::user(&catalog.kv, "al").unwrap().unwrap();
-    assert_eq!((al.profile.id.as_str(), al.profile.display_name.as_str()), ("id-al", "Al"), "the id stays");
+    assert_eq!((al.profile.id.as_str(), al.profile.display_name.as_str()), ("id-al", "Al"), "the id changed");
     for bad in [create("", "K8"), create("a\0", "K8"), create("a", "")] {
         assert_eq!(catalog.propose(bad), refused(UserRefusal::Malformed));
     }
@@ -198,8 +198,8 @@ fn member_names_are_unique_within_an_account_only() {
     assert_eq!(catalog.propose(change("A4", UserChange::Profile(renamed.clone()))), refused(UserRefusal::Exists));
     assert_eq!(catalog.propose(change("A1", UserChange::Profile(renamed))), Outcome::UserStored);
     let ann = queries::user(&catalog.kv, "A1").unwrap().unwrap();
-    assert_eq!((ann.profile.display_name.as_str(), ann.account()), ("ANN", "acme"), "the account stays");
-    assert_eq!(queries::users(&catalog.kv).unwrap().len(), 3, "a role is no user");
+    assert_eq!((ann.profile.display_name.as_str(), ann.account()), ("ANN", "acme"), "the account changed");
+    assert_eq!(queries::users(&catalog.kv).unwrap().len(), 3, "a role must not be listed as a user");
     assert_eq!(queries::all_members(&catalog.kv).unwrap().len(), 4);
 }
 

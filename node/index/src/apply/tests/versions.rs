@@ -43,7 +43,7 @@ fn suspended_versioning_replaces_and_deletes_the_null_version() {
         "{outcome:?}"
     );
     assert_eq!((etag(&group), group.row("a").unwrap().kind), (None, VersionKind::DeleteMarker));
-    assert_eq!(group.rows_of(b'o').len(), 2, "the marker took the null version's place");
+    assert_eq!(group.rows_of(b'o').len(), 2, "the marker must replace the null version");
     assert_eq!(queued(&group).len(), 1);
     let outcome = group.propose(remove("a", VersionId::Null));
     assert!(matches!(outcome, Outcome::Deleted { existed: false, marker: true, .. }), "{outcome:?}");
@@ -146,7 +146,7 @@ fn a_version_deletion_that_arrives_before_its_version_still_applies() {
         let row = queries::version_row(&group.kv, BUCKET, &key("a"), version).unwrap();
         assert_eq!((group.object("a"), row.map(|row| row.kind)), (None, Some(VersionKind::Tombstone)));
         assert_eq!(queued(group), [version.stamp().unwrap()]);
-        assert!(group.rows_of(b'k').is_empty(), "no write was lost");
+        assert!(group.rows_of(b'k').is_empty(), "a removal must not count as a conflict");
     }
 }
 
@@ -189,7 +189,7 @@ fn annotations_change_one_version_and_not_its_data() {
     };
     assert_eq!(read(second), (second.stamp().unwrap(), "x".to_owned(), body(2).chunks));
     assert_eq!(read(first), (first.stamp().unwrap(), "y".to_owned(), body(1).chunks));
-    assert!(queued(&group).is_empty(), "its bytes have not been superseded");
+    assert!(queued(&group).is_empty(), "an annotation must not queue bytes for reclaim");
     group.propose(delete_in(ENABLED, "a"));
     assert_eq!(group.propose(annotate("a", None, tags("z"))), Outcome::NoSuchVersion, "a delete marker");
 }
@@ -209,8 +209,8 @@ fn concurrent_tag_changes_do_not_undo_a_write() {
     assert_eq!(write, VersionId::Null);
     for group in [&a, &b] {
         let row = group.object("a").unwrap();
-        assert_eq!(row.body().unwrap().etag, body(2).etag, "the later write stays");
-        assert!(row.body().unwrap().attributes_now().tags.is_empty(), "the tags were those of the write that lost");
+        assert_eq!(row.body().unwrap().etag, body(2).etag, "the later write must stay");
+        assert!(row.body().unwrap().attributes_now().tags.is_empty(), "the losing write's tags survived");
     }
 }
 
@@ -293,10 +293,10 @@ fn annotations_and_deletions_of_anything_but_an_older_version_are_rejected() {
         }
     };
     let annotated = |row: ObjectVersion| Mutation::Annotated { bucket: BUCKET, key: key("a"), row: Box::new(row) };
-    assert!(refused(annotated(row.clone())).contains("no older object"));
+    assert!(refused(annotated(row.clone())).contains("not an older object"));
     let older = Stamp { timestamp: meridian_types::Timestamp::ZERO, ..entry_stamp };
     let marker = ObjectVersion { stamp: older, kind: VersionKind::DeleteMarker, ..row.clone() };
-    assert!(refused(annotated(marker)).contains("no older object"));
+    assert!(refused(annotated(marker)).contains("not an older object"));
     assert!(refused(annotated(ObjectVersion { stamp: older, ..row })).contains("differ"));
     let removed = Mutation::Removed { bucket: BUCKET, key: key("a"), version: entry_stamp };
     assert!(refused(removed).contains("not older"));

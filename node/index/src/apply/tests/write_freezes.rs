@@ -51,7 +51,7 @@ fn concurrent_attempts_end_only_their_own_write_freezes() {
     assert!(is_frozen_after(1, 1, true));
     assert!(is_frozen_after(2, 7, true));
     assert!(is_frozen_after(1, 1, false), "the freeze of datacenter 2 must remain");
-    // The same holds for attempts of one datacenter, whatever their numbers: each agreement relies on its own write
+    // Attempts of the same datacenter are independent too, whatever their numbers. Each attempt relies on its own write
     // freeze.
     assert!(is_frozen_after(2, 6, true));
     assert!(is_frozen_after(2, 7, false));
@@ -67,7 +67,7 @@ fn concurrent_write_freezes_of_a_bucket_are_bounded() {
         assert_eq!(write_freeze(&mut group, BUCKET, attempt(1, number), true), Response::Done);
     }
     assert_eq!(write_freeze(&mut group, BUCKET, attempt(2, 0), true), Response::TooManyWriteFreezes);
-    assert_eq!(write_freeze(&mut group, BUCKET, attempt(1, 0), true), Response::Done, "it is there already");
+    assert_eq!(write_freeze(&mut group, BUCKET, attempt(1, 0), true), Response::Done, "a repeated raise must succeed");
     assert_eq!(write_freeze(&mut group, BUCKET, attempt(1, 0), false), Response::Done);
     assert_eq!(write_freeze(&mut group, BUCKET, attempt(2, 0), true), Response::Done);
 }
@@ -76,7 +76,7 @@ fn concurrent_write_freezes_of_a_bucket_are_bounded() {
 fn the_catalog_reports_the_outcome_of_an_attempt() {
     let mut catalog = Group::catalog(1);
     catalog.propose(create());
-    assert_eq!(outcome(&catalog, id(0), 1), WriteFreezeOutcome::Over { home: None }, "it was never begun, or given up");
+    assert_eq!(outcome(&catalog, id(0), 1), WriteFreezeOutcome::Over { home: None }, "an unknown attempt must be over");
     for number in 1..=3 {
         write_freeze(&mut catalog, id(0), attempt(1, number), true);
         assert_eq!(outcome(&catalog, id(0), number), WriteFreezeOutcome::Undecided);
@@ -102,7 +102,7 @@ fn the_catalog_reports_the_outcome_of_an_attempt() {
     assert_eq!(outcome(&catalog, id(1), 3), WriteFreezeOutcome::Over { home: None });
 }
 
-/// Another datacenter's changes of the name arrive after the creation of the next bucket.
+/// Datacenter c learns of the second bucket of this name before it learns of the first one and its deletion.
 #[test]
 fn a_bucket_that_was_never_current_here_counts_as_deleted() {
     let (mut a, mut b, mut c) = (Group::catalog(1), Group::catalog(2), Group::catalog(3));

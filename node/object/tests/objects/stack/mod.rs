@@ -187,11 +187,12 @@ pub struct Elsewhere {
     pub later_reports: Mutex<Option<Vec<WriteFreezeReport>>>,
     /// The write freezes requested, in order.
     pub write_freezes: Mutex<Vec<(BucketId, bool)>>,
-    /// The outcome of each attempt that was led there; `None` if it is unreachable.
+    /// The outcome that the other datacenter reports for the write freezes that it coordinated. `None` makes it
+    /// unreachable.
     pub outcome: Mutex<Option<WriteFreezeOutcome>>,
     /// How often the outcome was requested.
     pub outcomes_queried: AtomicUsize,
-    /// While a test locks it, a destination is too slow for any append.
+    /// While a test holds the write lock, all appends block, as under backpressure from a slow destination.
     pub appends: RwLock<()>,
     /// The number of calls of `before_append` so far.
     pub appends_awaited: AtomicUsize,

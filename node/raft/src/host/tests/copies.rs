@@ -1,4 +1,5 @@
-//! A member that is far behind gets the state over a link that is slow and breaks, while the group keeps running.
+//! Tests that a lagging member receives a snapshot over a slow link that breaks repeatedly, while the group keeps
+//! running.
 
 use super::*;
 

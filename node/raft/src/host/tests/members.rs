@@ -77,7 +77,8 @@ impl Cluster {
     async fn lose_node(&mut self, node: u32, writers: &Writers) {
         writers.groups.lock().remove(&node);
         self.stop_node(node).await;
-        drop(reopened_store(&self.path(node)).await); // a call in progress may still have used it
+        // Wait until calls in progress have released the store, before deleting its files.
+        drop(reopened_store(&self.path(node)).await);
         std::fs::remove_dir_all(self.path(node)).unwrap();
     }
 

@@ -47,7 +47,7 @@ async fn a_node_that_stops_gives_its_lead_to_the_home() {
     let (cluster, leader) = led_away_from_home().await;
     let (host, leadership) = (cluster.nodes[&leader].host.clone(), cluster.group(leader).leadership());
     host.hand_over().await;
-    // The home gets the leadership earlier than it otherwise would, and is preferred over the smaller id.
+    // The home gets the leadership at once, although the other voter has the smaller id.
     assert_eq!(leadership.borrow().leader, Some(NodeId(3)));
     cluster.propose(Bytes::from_static(b"after")).await;
     cluster.stop().await;
@@ -57,7 +57,8 @@ async fn a_node_that_stops_gives_its_lead_to_the_home() {
 async fn a_lead_that_the_chosen_one_does_not_take_goes_to_the_next() {
     let (cluster, leader) = led_away_from_home().await;
     let (host, leadership) = (cluster.nodes[&leader].host.clone(), cluster.group(leader).leadership());
-    cluster.addresses.0.lock().remove(&NodeId(3)); // it is unreachable now, but has responded recently
+    // Make the home unreachable. It has responded recently, so it is still tried first.
+    cluster.addresses.0.lock().remove(&NodeId(3));
     let begun = std::time::Instant::now();
     host.hand_over().await;
     assert_eq!(leadership.borrow().leader, Some(NodeId(3 - leader)));

@@ -36,7 +36,8 @@ async fn the_last_replica_restarts_its_group_which_then_grows_again() {
     assert!(StoppedReplica::open(&reopened_store(&cluster.path(4)).await, GROUP).unwrap().is_none());
 
     cluster.restart_from(1).await;
-    cluster.restart_from(1).await; // an operator who is not sure repeats it
+    // Restarting twice must be safe, because an operator may repeat the command.
+    cluster.restart_from(1).await;
     cluster.start_replica(1, members([1]).into(), false).await;
     cluster.propose(Bytes::from_static(b"after")).await;
     let mut expected = commands(0..200);

@@ -59,7 +59,7 @@ async fn a_node_without_a_replica_reads_what_the_leader_has() {
     propose(&leader, "later").await.unwrap();
     assert_eq!((count_in(&view), count_in(&route.read(TIMEOUT).await.unwrap())), (1500, 1501));
 
-    // A view that was closed, and one that another node opened, is an error and never an empty reply.
+    // Reading a view that the leader has released must fail, instead of returning no rows.
     cluster.nodes[&cluster.leader().await].host.views.clear();
     assert!(view.get(COUNT_ROW).is_err());
     drop((view, route));

@@ -1,5 +1,5 @@
-//! Condition keys of writes: whether the request creates an object, its preconditions and its lock; for the creation of
-//! a bucket, the region.
+//! Condition keys of writes. They describe whether the request creates an object, its preconditions and its Object Lock
+//! settings. CreateBucket also has a key for the region.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html>,
 //! <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
@@ -46,7 +46,7 @@ impl PolicyRequest<'_> {
         for (header, key) in [(IF_MATCH, "s3:if-match"), (IF_NONE_MATCH, "s3:if-none-match")] {
             let value = self.headers.get(header).and_then(|value| value.to_str().ok());
             if let Some(value) = value.filter(|value| !value.is_empty()) {
-                context.add(key, value); // s3s ignores an empty one
+                context.add(key, value); // an empty header sets no key, because s3s ignores it
             }
         }
         self.add_lock_of_header(context);

@@ -1,5 +1,5 @@
-//! The fields of a form that describe its object: as headers for authorisation and encryption, and as attributes of the
-//! object.
+//! Converts the fields of a browser form that describe its object. They become headers, for authorisation and
+//! encryption, and attributes of the object.
 //!
 //! Invariants: fields of the signature are not part of the object's description; the form's signature has been
 //! verified.
@@ -38,7 +38,7 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
             headers.insert(name, value.clone());
         }
     }
-    // Policies can use the scheme of the signature.
+    // Policies can have conditions on the signature's scheme, which is read from the `Authorization` header.
     let is_v4 = form.field("x-amz-signature").is_some();
     if is_v4 || form.field("signature").is_some() {
         headers.insert(AUTHORIZATION, HeaderValue::from_static(if is_v4 { ALGORITHM } else { SCHEME_V2 }));
@@ -47,7 +47,8 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
         let (header, value) = match name.as_str() {
             "acl" => ("x-amz-acl", value.clone()),
             "tagging" => ("x-amz-tagging", tagging_text(&tags_of(value)?)),
-            "x-amz-tagging" => continue, // not a form field
+            // S3 defines no such form field. Tags come from the field `tagging`.
+            "x-amz-tagging" => continue,
             name if SIGNING.contains(&name) || !name.starts_with("x-amz-") => continue,
             name => (name, value.clone()),
         };
@@ -76,7 +77,8 @@ pub(super) fn attributes(form: &Form) -> S3Result<Attributes> {
     let metadata: HashMap<String, String> = form
         .fields
         .iter()
-        .rev() // the map keeps the last of equal names
+        // The first field of a name must win, but the map keeps the last one that is inserted.
+        .rev()
         .filter_map(|(name, value)| Some((name.strip_prefix(METADATA)?.to_owned(), value.clone())))
         .collect();
     let headers = AttributeHeaders {

@@ -1,7 +1,7 @@
 //! Verifies the signature of a browser form. The credential, date and signature are fields of the form.
 //!
-//! Invariants: a form with any part of a signature is not anonymous; without a valid signature, a client learns only
-//! that an access key does not exist.
+//! Invariants: a form with any signature field is never treated as anonymous. Without a valid signature, a client can
+//! learn only whether an access key exists.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-authentication-HTTPPOST.html>; for Version 2
 //! <https://docs.aws.amazon.com/AmazonS3/latest/userguide/HTTPPOSTExamples.html>

@@ -1,5 +1,5 @@
-//! The plain GET. Objects with attributes that are not handled here are left to s3s, before any of their bytes are
-//! read.
+//! The fast path for an ordinary GET, which bypasses s3s. Objects with attributes that are not handled here are left to
+//! s3s, before any of their bytes are read.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -49,7 +49,7 @@ impl Gateway {
         let describe = |info: &ObjectInfo| headers_of(info, parts.headers.get(CHECKSUM_MODE));
         let (outcome, headers) = match self.objects.get_described(row, request, None, describe).await {
             Ok(found) => found?,
-            // Not retried: the read has already waited for the bytes.
+            // Return the error instead of falling back to s3s, which would repeat the read and its wait for the bytes.
             Err(failure) => return Some(Err(object_error(failure, Some(context)))),
         };
         let mut response = Response::new(body_of(outcome.body, outcome.info.size).await);
@@ -134,7 +134,7 @@ fn visible(text: &str) -> Option<HeaderValue> {
     if is_visible { HeaderValue::from_str(text).ok() } else { None }
 }
 
-/// An object that is in memory as one piece is sent as one, without a stream.
+/// Builds the response body. If the whole object is already in memory as one piece, it is sent without a stream.
 async fn body_of(mut bytes: ByteStream, size: u64) -> Body {
     let first = bytes.next().now_or_never();
     match first {
@@ -169,7 +169,7 @@ mod tests {
             let size = pieces.concat().len() as u64;
             let bytes = stream::iter(pieces.clone().into_iter().map(|piece| Ok(Bytes::from_static(piece.as_bytes()))));
             let body = body_of(bytes.boxed(), size).await;
-            assert!(body.bytes().is_none(), "an object's body is not treated as a document");
+            assert!(body.bytes().is_none(), "an object's body was treated as a document");
             assert_eq!(BodyExt::collect(body).await.unwrap().to_bytes(), pieces.concat().as_bytes());
         }
     }

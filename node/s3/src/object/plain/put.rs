@@ -1,4 +1,4 @@
-//! The plain PUT. It bypasses s3s and calls `on_put_object` directly.
+//! The fast path for an ordinary PUT. It bypasses s3s and calls `on_put_object` directly.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ use crate::protocol::errors::internal_error;
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 
-/// Whether a PUT of an object has only length, type and checksum, and the bucket's configuration adds nothing.
+/// Whether a PUT can take the fast path. Besides the common headers, it may have only a length, a content type and a
+/// checksum, and the bucket's configuration must not affect it.
 pub(crate) fn is_plain_put(parts: &Parts, context: &RequestContext) -> bool {
     let is_known = |name: &str| {
         matches!(name, "content-length" | "content-type" | SDK_ALGORITHM)
@@ -69,7 +70,8 @@ impl Gateway {
             service: None,
             trailing_headers: None,
         };
-        // The other fields belong to lifecycles and encryption, which are absent here.
+        // Only three fields of the output become headers. The other fields describe lifecycle rules and encryption,
+        // which a plain PUT does not have.
         let stored = self.on_put_object(request).await?;
         let dto::PutObjectOutput { checksum_type, e_tag, version_id, .. } = stored.output;
         let values = [

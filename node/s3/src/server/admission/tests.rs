@@ -86,7 +86,8 @@ fn a_signature_has_a_moment() {
 fn an_empty_digest_is_a_wrong_one() {
     let digest = |value| code(&parts("PUT", "/b/k", &[("host", "h"), ("content-md5", value)]));
     assert_eq!(digest(""), ("InvalidDigest".to_owned(), 400));
-    assert_eq!(digest("anything"), ("ok".to_owned(), 200)); // its value is compared with the body's
+    // Any non-empty value passes here. It is compared with the body's digest later.
+    assert_eq!(digest("anything"), ("ok".to_owned(), 200));
 }
 
 #[test]
@@ -200,7 +201,7 @@ fn the_form_of_a_body_is_determined_by_its_headers() {
     assert!(matches!(form("STREAMING-UNSIGNED-PAYLOAD-TRAILER", Some("5")), Ok(BodyForm::Chunked(_))));
     let status = |form: S3Result<BodyForm>| form.err().and_then(|refused| refused.status_code()).unwrap().as_u16();
     assert_eq!(status(form("STREAMING-UNSIGNED-PAYLOAD-TRAILER", None)), 411);
-    assert_eq!(status(form("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", Some("5"))), 501, "nothing is signed");
+    assert_eq!(status(form("STREAMING-AWS4-HMAC-SHA256-PAYLOAD", Some("5"))), 501, "the request has no signature");
 }
 
 #[test]
