@@ -165,9 +165,10 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 
 /// Structured logs to standard error: JSON for a node, text elsewhere; `MERIDIAN_LOG` sets the levels.
 fn init_logging(json: bool) {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("MERIDIAN_LOG").unwrap_or_else(|_| {
-        tracing_subscriber::EnvFilter::new("warn,meridian=info,openraft=error,chitchat=error,s3s=off")
-    });
+    let filter = tracing_subscriber::EnvFilter::try_from_env("MERIDIAN_LOG")
+        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn,meridian=info,openraft=error,chitchat=error"))
+        // s3s logs whole requests, including their secrets, so it is silent at every level.
+        .add_directive("s3s=off".parse().expect("a valid directive"));
     let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
     if json {

@@ -351,7 +351,7 @@ impl Source {
             let is_encoded = document.text_of("EncodingType") == "url";
             let entries = document.children.iter().filter(|entry| ["Version", "DeleteMarker"].contains(&&*entry.name));
             for entry in entries {
-                let key = decoded(entry.text_of("Key"), is_encoded)?;
+                let key = decoded(entry.exact_text_of("Key"), is_encoded)?;
                 let version = version_of(entry)?;
                 match keys.last_mut().filter(|(last, _)| *last == key) {
                     Some((_, versions)) if versions.len() == VERSIONS_OF_KEY_MAX => {
@@ -371,7 +371,7 @@ impl Source {
                 let next = keys.last().map(|(key, _)| key.clone());
                 return Ok(SourcePage { keys, next });
             }
-            let next = decoded(document.text_of("NextKeyMarker"), is_encoded)?;
+            let next = decoded(document.exact_text_of("NextKeyMarker"), is_encoded)?;
             let next = (next, document.text_of("NextVersionIdMarker").to_owned());
             if next.0.is_empty() || marker.as_ref() == Some(&next) {
                 return Err(does_not_continue());
@@ -401,10 +401,10 @@ impl Source {
         let mut page = CurrentPage { truncated: document.text_of("IsTruncated") == "true", ..CurrentPage::default() };
         for entry in document.all("Contents") {
             let version = SourceVersion { id: None, ..version_of(entry)? };
-            page.objects.push((decoded(entry.text_of("Key"), is_encoded)?, version));
+            page.objects.push((decoded(entry.exact_text_of("Key"), is_encoded)?, version));
         }
         for prefix in document.all("CommonPrefixes") {
-            page.common_prefixes.push(decoded(prefix.text_of("Prefix"), is_encoded)?);
+            page.common_prefixes.push(decoded(prefix.exact_text_of("Prefix"), is_encoded)?);
         }
         if page.truncated {
             page.token = Some(document.text_of("NextContinuationToken").to_owned()).filter(|token| !token.is_empty());
@@ -613,7 +613,7 @@ mod tests {
         let version = version_of(&entry).unwrap();
         assert_eq!((version.size, version.modified_ms % 1000, version.id.unwrap().len()), (5, 885, 36));
         assert_eq!(version.etag.as_deref(), Some("5d41402abc4b2a76b9719d911017c592"));
-        assert_eq!(decoded(entry.text_of("Key"), true).unwrap(), "m e+tä");
+        assert_eq!(decoded(entry.exact_text_of("Key"), true).unwrap(), "m e+tä");
         let seaweedfs = "<Version><Key>d/x</Key><VersionId>null</VersionId><ETag>&#34;5d&#34;</ETag><Size>5</Size>\
                          <LastModified>2026-12-24T05:28:03Z</LastModified></Version>";
         assert_eq!(version_of(&Element::parse(seaweedfs).unwrap()).unwrap().id, None);

@@ -77,6 +77,11 @@ impl Element {
         self.child(name).map_or("", |child| child.text.trim())
     }
 
+    /// Like `text_of`, but keeps leading and trailing spaces, which are part of a key.
+    pub fn exact_text_of(&self, name: &str) -> &str {
+        self.child(name).map_or("", |child| &child.text)
+    }
+
     /// All children with this name.
     pub fn all<'e>(&'e self, name: &'e str) -> impl Iterator<Item = &'e Element> {
         self.children.iter().filter(move |child| child.name == name)
@@ -124,6 +129,7 @@ mod tests {
         let root = Element::parse(document).unwrap();
         assert_eq!((root.name.as_str(), root.text_of("Key"), root.text_of("None")), ("List", "a&b \"ä", ""));
         assert_eq!((root.all("Key").count(), root.child("Empty").is_some()), (2, true));
+        assert_eq!(Element::parse("<Contents><Key> a </Key></Contents>").unwrap().exact_text_of("Key"), " a ");
     }
 
     #[test]

@@ -58,6 +58,17 @@ impl SharedLocks {
         &self.locks
     }
 
+    /// Releases a lock. If the token does not belong to this path, the lock keeps its time of expiry.
+    fn unlock(&self, path: &DavPath, token: &str) -> LsFuture<'_, Result<(), ()>> {
+        let (unlocking, token) = (self.locks.unlock(path, token), token.to_owned());
+        async move {
+            unlocking.await?;
+            self.ends.lock().remove(&token);
+            Ok(())
+        }
+        .boxed()
+    }
+
     fn note(&self, lock: &DavLock, time: Duration) {
         self.ends.lock().insert(lock.token.clone(), (Instant::now() + time, (*lock.path).clone()));
     }
@@ -104,8 +115,7 @@ impl DavLockSystem for DavLocks {
     }
 
     fn unlock(&'_ self, path: &DavPath, token: &str) -> LsFuture<'_, Result<(), ()>> {
-        self.shared.ends.lock().remove(token);
-        self.shared.locks.unlock(path, token)
+        self.shared.unlock(path, token)
     }
 
     fn refresh(&'_ self, path: &DavPath, token: &str, timeout: Option<Duration>) -> LsFuture<'_, Result<DavLock, ()>> {
@@ -147,5 +157,19 @@ mod tests {
         tokio::time::advance(Duration::from_secs(61)).await;
         assert!(locks.valid().check(&path, Some("bob"), false, false, &[]).await.is_ok());
         assert!(locks.ends.lock().is_empty());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lock_still_expires_after_an_unlock_with_the_wrong_path() {
+        let (shared, path) = (SharedLocks::new(), DavPath::new("/bucket/file").unwrap());
+        let lock = shared.locks.lock(&path, None, None, Some(TIME_MAX), false, false).await.unwrap();
+        shared.note(&lock, Duration::ZERO);
+        assert!(shared.unlock(&DavPath::new("/bucket/other").unwrap(), &lock.token).await.is_err());
+        assert!(shared.valid().discover(&path).await.is_empty(), "the lock did not expire");
     }
 }
