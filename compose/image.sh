@@ -44,6 +44,6 @@ build_image() {
 if [ "${BASH_SOURCE[0]}" = "$0" ]; then
     cd "$(dirname "$0")/.."
     docker info >/dev/null 2>&1 ||
-        { echo "error: no container engine answers; start Docker and try again" >&2; exit 1; }
+        { echo "error: no container engine responds; start Docker and try again" >&2; exit 1; }
     build_image "${1:?usage: compose/image.sh BINARY}"
 fi

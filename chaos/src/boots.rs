@@ -94,7 +94,7 @@ impl Group {
         Ok(())
     }
 
-    /// A booting node asks the other nodes whether they remember an earlier boot of it. Some responses are lost.
+    /// A booting node queries the other nodes whether they remember an earlier boot of it. Some responses are lost.
     fn boot(&mut self, own: NodeId, ids: &BTreeSet<NodeId>, rng: &mut Rng, plant: Sown) {
         let responds = |id: &NodeId, node: &Node, rng: &mut Rng| *id != own && node.alive && !rng.chance(100);
         let responded: Vec<_> = self.nodes.iter().filter(|(id, node)| responds(id, node, rng)).collect();

@@ -1,14 +1,14 @@
 //! Two-phase deletion of a bucket (freeze-bucket-everywhere). All datacenters repeatedly create, write to and delete
-//! one bucket (bucket-id-from-name, fault 43). This is the simulation's counterpart of `bucket_delete` in
+//! one bucket (bucket-id-from-name). This is the simulation's counterpart of `bucket_delete` in
 //! `node/object`.
 //!
 //! The oracle treats each incarnation of the bucket as a separate bucket, because each has its own id. The coordinator
 //! runs on the `DRIVER` node of its datacenter. If that node crashes, the deletion ends and leaves write freezes behind
 //! (`left_write_freezes`).
 //!
-//! Invariants: the write freeze in the catalog is raised only once, and is committed before any partition is asked to
-//! freeze. A deletion is proposed only when every member has committed its write freeze, no member has an object in the
-//! bucket, and each member's log up to the write freeze is applied here.
+//! Invariants: the write freeze in the catalog is raised only once, and is committed before any partition is requested
+//! to freeze. A deletion is proposed only when every member has committed its write freeze, no member has an object in
+//! the bucket, and each member's log up to the write freeze is applied here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,7 @@ const KEYS: usize = 3;
 /// Timeout of a deletion, interval of its checks, and interval of repeated requests to a member.
 const DELETION_MS_MAX: u64 = 4_000;
 const TICK_MS: u64 = 40;
-const ASK_AGAIN_MS: u64 = 300;
+const RETRY_INTERVAL_MS: u64 = 300;
 
 /// A member's report after its write freeze is committed.
 #[derive(Debug, Clone)]
@@ -76,7 +76,7 @@ pub struct WriteFreezeJob {
     bucket: usize,
     left: BTreeSet<usize>,
     /// Where to send the report: a datacenter, and the call.
-    asker: Option<(usize, u64)>,
+    requester: Option<(usize, u64)>,
 }
 
 impl World {
@@ -203,7 +203,7 @@ impl World {
         let mut silent = Vec::new();
         for member in members.iter().copied().filter(|member| !deletion.reports.contains_key(member)) {
             let last = deletion.requested_ms.get(&member).copied();
-            if last.is_none_or(|at_ms| at_ms + ASK_AGAIN_MS <= now_ms) {
+            if last.is_none_or(|at_ms| at_ms + RETRY_INTERVAL_MS <= now_ms) {
                 deletion.requested_ms.insert(member, now_ms);
                 silent.push(member);
             }
@@ -290,7 +290,7 @@ impl World {
         }
         let (job, left) = (self.name(), [place.group].into());
         self.write_freeze_jobs
-            .insert(job, WriteFreezeJob { datacenter, bucket, left, asker: Some((datacenter, call)) });
+            .insert(job, WriteFreezeJob { datacenter, bucket, left, requester: Some((datacenter, call)) });
         let command = Command::WriteFreeze { bucket: self.buckets[bucket].id, attempt, raised: true };
         self.append(place, &command, Carries::WriteFreeze { job });
         true
@@ -304,14 +304,14 @@ impl World {
         bucket: usize,
         attempt: WriteFreezeAttempt,
         raised: bool,
-        asker: Option<(usize, u64)>,
+        requester: Option<(usize, u64)>,
     ) {
         if (0..self.partitions).any(|group| self.datacenters[datacenter].groups[group].leader.is_none()) {
             return;
         }
         let job = self.name();
         let left = (0..self.partitions).collect();
-        self.write_freeze_jobs.insert(job, WriteFreezeJob { datacenter, bucket, left, asker });
+        self.write_freeze_jobs.insert(job, WriteFreezeJob { datacenter, bucket, left, requester });
         let command = Command::WriteFreeze { bucket: self.buckets[bucket].id, attempt, raised };
         for group in 0..self.partitions {
             self.append(Place { datacenter, group }, &command, Carries::WriteFreeze { job });
@@ -325,10 +325,10 @@ impl World {
         if !found.left.is_empty() {
             return Ok(());
         }
-        let Some(WriteFreezeJob { datacenter, bucket, asker, .. }) = self.write_freeze_jobs.remove(&job) else {
+        let Some(WriteFreezeJob { datacenter, bucket, requester, .. }) = self.write_freeze_jobs.remove(&job) else {
             return Ok(());
         };
-        let Some((asker, call)) = asker else { return Ok(()) };
+        let Some((requester, call)) = requester else { return Ok(()) };
         if place.group == self.partitions {
             if let Some(deletion) = self.deletions.get_mut(&call) {
                 deletion.holds = Some(true);
@@ -343,10 +343,10 @@ impl World {
             applied.push((0..DATACENTERS).map(cursor).collect::<Result<Vec<_>, _>>().map_err(unreadable)?);
         }
         let report = WriteFreezeReport { empty: self.is_empty(datacenter, bucket)?, heads, applied };
-        if asker == datacenter {
+        if requester == datacenter {
             self.take_write_freeze_report(datacenter, datacenter, call, report);
         } else {
-            self.send(datacenter, asker, Message::WriteFreezeReply { call, report });
+            self.send(datacenter, requester, Message::WriteFreezeReply { call, report });
         }
         Ok(())
     }

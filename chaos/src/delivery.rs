@@ -58,7 +58,7 @@ impl World {
                 self.take_write_freeze_report(to, from, call, report);
                 Ok(())
             }
-            Message::AskWriteFreezeOutcome { bucket, attempt } => {
+            Message::GetWriteFreezeOutcome { bucket, attempt } => {
                 self.send_write_freeze_outcome(to, from, bucket, attempt)
             }
             Message::WriteFreezeOutcome { bucket, attempt, outcome } => {

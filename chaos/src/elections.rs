@@ -27,16 +27,16 @@ impl World {
         group.parked.clear();
         let mut unknown = Vec::new();
         for carries in group.cut_suffix(kept) {
-            if let Carries::Local(flying) = carries {
-                unknown.extend(flying.into_iter().filter(|flying| flying.awaited));
+            if let Carries::Local(proposed) = carries {
+                unknown.extend(proposed.into_iter().filter(|proposed| proposed.awaited));
             }
         }
         let applied = group.applied;
         for slot in group.log.iter_mut().skip(applied) {
             match &mut slot.carries {
-                Carries::Local(flying) => {
-                    unknown.extend(flying.iter().filter(|flying| flying.awaited).cloned());
-                    flying.iter_mut().for_each(|flying| flying.awaited = false);
+                Carries::Local(proposed) => {
+                    unknown.extend(proposed.iter().filter(|proposed| proposed.awaited).cloned());
+                    proposed.iter_mut().for_each(|proposed| proposed.awaited = false);
                 }
                 Carries::Remote { awaited, .. } => *awaited = false,
                 Carries::WriteFreeze { .. } | Carries::Nothing => {}
@@ -46,8 +46,8 @@ impl World {
             self.tally.add("C2 replay after a crash", 1);
             self.group(place).check_replay()?;
         }
-        for flying in unknown {
-            self.outcome_unknown(flying.request.operation_index);
+        for proposed in unknown {
+            self.outcome_unknown(proposed.request.operation_index);
         }
         for source in (0..DATACENTERS).filter(|source| *source != place.datacenter) {
             self.datacenters[place.datacenter].sources[source].lanes[place.group].call = None;

@@ -311,7 +311,7 @@ impl World {
     fn join(&mut self, tally: &mut Tally) -> Checked {
         (self.is_absent, self.is_away) = (false, false);
         let new = self.sites[THIRD].id;
-        // The second datacenter learns of the new member only from its `AskToCount` request.
+        // The second datacenter learns of the new member only from its `RequestCount` request.
         self.sites[0].view.add_member(new);
         self.begin(THIRD, CopyReason::Joining)?;
         tally.add("copy: a datacenter joins", 1);
@@ -399,11 +399,13 @@ impl World {
         let number = |member: DatacenterId| usize::from(member.get()) - 1;
         Ok(match effect {
             CopyEffect::Retry { .. } => CopyEvent::Tick,
-            CopyEffect::AskToCount { member } | CopyEffect::TakeBack { member } if self.is_cut(at, number(member)) => {
+            CopyEffect::RequestCount { member } | CopyEffect::TakeBack { member }
+                if self.is_cut(at, number(member)) =>
+            {
                 return failed();
             }
             CopyEffect::CopyPart { from, .. } if self.is_cut(at, number(from)) => return failed(),
-            CopyEffect::AskToCount { member } => {
+            CopyEffect::RequestCount { member } => {
                 let view = &mut self.sites[number(member)].view;
                 view.add_member(own);
                 view.count_as_empty(own);

@@ -32,7 +32,7 @@ pub struct Request {
 
 /// A stamped proposal in the log.
 #[derive(Debug, Clone)]
-pub struct Flying {
+pub struct Proposed {
     pub request: Request,
     pub stamp: Stamp,
     /// A client waits for the outcome; false once the leader that accepted the proposal is gone.
@@ -42,7 +42,7 @@ pub struct Flying {
 /// The content of a command in the log, for the waiting client and for the oracle.
 #[derive(Debug)]
 pub enum Carries {
-    Local(Vec<Flying>),
+    Local(Vec<Proposed>),
     Remote {
         source: usize,
         number: u64,

@@ -60,7 +60,7 @@ impl World {
             }
             match (0..DATACENTERS).find(|other| id_of(*other) == attempt.datacenter) {
                 Some(own) if own == datacenter => self.send_write_freeze_outcome(own, own, bucket, attempt)?,
-                Some(other) => self.send(datacenter, other, Message::AskWriteFreezeOutcome { bucket, attempt }),
+                Some(other) => self.send(datacenter, other, Message::GetWriteFreezeOutcome { bucket, attempt }),
                 None => {}
             }
         }
@@ -81,7 +81,7 @@ impl World {
     pub fn send_write_freeze_outcome(
         &mut self,
         datacenter: usize,
-        asker: usize,
+        requester: usize,
         bucket: usize,
         attempt: WriteFreezeAttempt,
     ) -> Checked {
@@ -91,10 +91,10 @@ impl World {
         }
         let outcome =
             queries::write_freeze_outcome(&catalog.kv, self.buckets[bucket].id, attempt).map_err(unreadable)?;
-        if asker == datacenter {
+        if requester == datacenter {
             self.take_write_freeze_outcome(datacenter, bucket, attempt, outcome);
         } else {
-            self.send(datacenter, asker, Message::WriteFreezeOutcome { bucket, attempt, outcome });
+            self.send(datacenter, requester, Message::WriteFreezeOutcome { bucket, attempt, outcome });
         }
         Ok(())
     }

@@ -61,8 +61,8 @@ impl World {
             self.tally.add("… pulls from a relay", 1);
             self.send(place.datacenter, source, Message::Hello { group: place.group });
         }
-        let asked = relay.unwrap_or(source);
-        self.send(place.datacenter, asked, Message::Pull { group: place.group, cursor, call });
+        let pull_from = relay.unwrap_or(source);
+        self.send(place.datacenter, pull_from, Message::Pull { group: place.group, cursor, call });
     }
 
     /// The third datacenter, if the log of a source is to be pulled from there.

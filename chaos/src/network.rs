@@ -55,7 +55,7 @@ pub enum Message {
         report: WriteFreezeReport,
     },
     /// Requests the outcome of an attempt from the datacenter that coordinates it.
-    AskWriteFreezeOutcome {
+    GetWriteFreezeOutcome {
         bucket: usize,
         attempt: WriteFreezeAttempt,
     },

@@ -10,7 +10,7 @@ use meridian_replicator::{Batch, ClockError, Event as StreamEvent, LogEntry};
 use meridian_types::{Stamp, Timestamp};
 
 use crate::datacenter::Place;
-use crate::group::{Carries, Flying, Request, Slot};
+use crate::group::{Carries, Proposed, Request, Slot};
 use crate::planted::ShellMistake;
 use crate::world::{Event, World};
 use crate::{Checked, Violation};
@@ -46,15 +46,15 @@ impl World {
     /// Proposes waiting requests, while there is a leader whose clock permits it.
     pub fn pump(&mut self, place: Place) -> Checked {
         let Some(leader) = self.group(place).leader else { return Ok(()) };
-        let mut flying = Vec::new();
-        while flying.len() < PROPOSALS_IN_COMMAND_MAX {
+        let mut proposed = Vec::new();
+        while proposed.len() < PROPOSALS_IN_COMMAND_MAX {
             let Some(request) = self.group(place).queue.pop_front() else { break };
             if request.deadline_ms < self.now_ms {
                 self.refused(request.operation_index);
                 continue;
             }
             match self.stamp_request(place, leader, &request)? {
-                Ok(stamp) => flying.push(Flying { request, stamp, awaited: true }),
+                Ok(stamp) => proposed.push(Proposed { request, stamp, awaited: true }),
                 Err(ClockError::WaitForBound { wait_ms, .. } | ClockError::RestartWait { wait_ms, .. }) => {
                     self.group(place).queue.push_front(request);
                     self.schedule(wait_ms.max(2), Event::Pump { place });
@@ -63,25 +63,25 @@ impl World {
                 Err(_) => self.refused(request.operation_index),
             }
         }
-        if flying.is_empty() {
+        if proposed.is_empty() {
             return Ok(());
         }
-        if flying.len() > 1 && self.rng.chance(OUT_OF_ORDER_PER_MILLE) {
-            flying.swap(0, 1);
+        if proposed.len() > 1 && self.rng.chance(OUT_OF_ORDER_PER_MILLE) {
+            proposed.swap(0, 1);
             self.tally.add("shell: stamps proposed out of order", 1);
         }
         if self.has_bug(ShellMistake::AcknowledgeBeforeSync) {
-            for proposal in &flying {
+            for proposal in &proposed {
                 self.acknowledge_early(proposal.request.operation_index, proposal.stamp);
             }
         }
-        let proposal = |flying: &Flying| Proposal {
-            request: flying.request.request,
-            stamp: flying.stamp,
-            operation: flying.request.operation.clone(),
+        let proposal = |proposed: &Proposed| Proposal {
+            request: proposed.request.request,
+            stamp: proposed.stamp,
+            operation: proposed.request.operation.clone(),
         };
-        let command = Command::Local(flying.iter().map(proposal).collect());
-        self.append(place, &command, Carries::Local(flying));
+        let command = Command::Local(proposed.iter().map(proposal).collect());
+        self.append(place, &command, Carries::Local(proposed));
         if !self.group(place).queue.is_empty() {
             self.schedule(1, Event::Pump { place }); // more requests wait than fit into one command
         }
@@ -154,9 +154,9 @@ impl World {
     pub fn apply_through(&mut self, place: Place, through: u64) -> Checked {
         while let Some((carries, response)) = self.group(place).apply_next(through)? {
             match (carries, response) {
-                (Carries::Local(flying), Response::Local(outcomes)) if flying.len() == outcomes.len() => {
-                    for (proposal, outcome) in flying.into_iter().zip(outcomes) {
-                        self.land(place, proposal, outcome)?;
+                (Carries::Local(proposed), Response::Local(outcomes)) if proposed.len() == outcomes.len() => {
+                    for (proposal, outcome) in proposed.into_iter().zip(outcomes) {
+                        self.complete_proposal(place, proposal, outcome)?;
                     }
                     self.check_log(place)?;
                 }
@@ -187,8 +187,8 @@ impl World {
     }
 
     /// Processes the outcome of one proposal.
-    fn land(&mut self, place: Place, flying: Flying, outcome: Outcome) -> Checked {
-        let Flying { request, stamp, awaited } = flying;
+    fn complete_proposal(&mut self, place: Place, proposed: Proposed, outcome: Outcome) -> Checked {
+        let Proposed { request, stamp, awaited } = proposed;
         if let Outcome::Restamp { above } = outcome {
             self.tally.add("… proposals restamped", 1);
             if stamp.timestamp > above {

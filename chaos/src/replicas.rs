@@ -409,8 +409,8 @@ impl World {
     }
 
     /// Wipes a disk: all its replicas are lost, except those of volumes that are being sealed. In such a volume, the
-    /// wiped replica may be the only one that answered the fence request, and may have reported bytes that the other
-    /// replica does not have. Wiping it would be a second simultaneous failure.
+    /// wiped replica may be the only one that responded to the fence request, and may have reported bytes that the
+    /// other replica does not have. Wiping it would be a second simultaneous failure.
     pub fn wipe_replicas(&mut self, datacenter: usize, node: usize) {
         let mut wiped = Vec::new();
         for volume in self.datacenters[datacenter].registry.volumes.values_mut() {

@@ -37,7 +37,7 @@ pub enum Step {
     /// Choose a datacenter.
     Go,
     /// Request admission.
-    Ask { datacenter: usize, until_ms: u64 },
+    Request { datacenter: usize, until_ms: u64 },
     /// Wait for the result of its write.
     Written { operation_index: usize },
 }
@@ -78,7 +78,7 @@ impl World {
         }
         match step {
             Step::Go => self.go(session),
-            Step::Ask { datacenter, until_ms } => self.start_session(session, datacenter, until_ms)?,
+            Step::Request { datacenter, until_ms } => self.start_session(session, datacenter, until_ms)?,
             Step::Written { operation_index } => match self.operations[operation_index].state {
                 State::Running => {
                     self.schedule(LOOK_MS, Event::Session { session, step: Step::Written { operation_index } });
@@ -105,7 +105,7 @@ impl World {
         }
         self.sessions[session].is_busy = true;
         let until_ms = self.now_ms + WAIT_MS_MAX;
-        self.schedule(0, Event::Session { session, step: Step::Ask { datacenter, until_ms } });
+        self.schedule(0, Event::Session { session, step: Step::Request { datacenter, until_ms } });
     }
 
     fn start_session(&mut self, session: usize, datacenter: usize, until_ms: u64) -> Checked {
@@ -122,7 +122,7 @@ impl World {
                 self.pause(session);
             } else {
                 self.tally.add("… looks of waiting sessions", 1);
-                self.schedule(LOOK_MS, Event::Session { session, step: Step::Ask { datacenter, until_ms } });
+                self.schedule(LOOK_MS, Event::Session { session, step: Step::Request { datacenter, until_ms } });
             }
             return Ok(());
         }

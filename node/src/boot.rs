@@ -220,7 +220,7 @@ pub async fn confirm(
         let (voters, nodes) = (map.groups().control.into_iter().collect(), map.started());
         let boot = Boot { node: config.member.id, disk: identity.disk(), voters: &voters, nodes: &nodes };
         let founding = founding(boot, &reports, map.is_committed());
-        // An empty disk may be new, or may replace a lost one. Only another datacenter can tell which.
+        // An empty disk may be new, or may replace a lost one. Only another datacenter can determine which.
         let is_empty =
             boot.disk == DiskState::Unused && !reports.siblings.values().any(|disk| *disk == DiskState::Intact);
         let is_unheard = reports.remembering_datacenters == 0 && reports.datacenters < config.others.len();
@@ -341,7 +341,7 @@ mod tests {
 
     /// Otherwise the other nodes would mistake this node's disk for a surviving one, and refuse to start.
     #[test]
-    fn a_node_that_nobody_remembers_does_not_take_its_lost_datacenter_for_new() {
+    fn a_node_that_no_peer_remembers_does_not_take_its_lost_datacenter_for_new() {
         let empty = [(2, EMPTY, None), (3, EMPTY, None)];
         assert!(matches!(judge(None, 0, true, &empty), Founding::Awaits(others) if others.len() == 2));
         assert!(matches!(judge(None, 0, false, &empty), Founding::No), "a new datacenter");

@@ -141,7 +141,7 @@ impl AdminClient {
 
     /// The responses of all endpoints to a GET that needs no keys, by endpoint; `None` for one that does not respond.
     pub async fn texts(&self, path: &str) -> Vec<(String, Option<String>)> {
-        let asked = self.endpoints.iter().map(|endpoint| async move {
+        let requests = self.endpoints.iter().map(|endpoint| async move {
             let exchange = async {
                 let request = Request::get(format!("{endpoint}{path}")).body(Full::default()).ok()?;
                 let response = self.http.request(request).await.ok()?;
@@ -151,7 +151,7 @@ impl AdminClient {
             };
             (endpoint.clone(), tokio::time::timeout(ALIVE_DEADLINE, exchange).await.ok().flatten())
         });
-        futures::future::join_all(asked).await
+        futures::future::join_all(requests).await
     }
 
     /// A signed GET of `path`, decoded from JSON.

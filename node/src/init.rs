@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_for_clients_is_made_where_it_is_asked_for() {
+    fn tls_for_clients_is_made_where_it_is_requested() {
         let dir = tempfile::tempdir().unwrap();
         let ready = ClusterPlan { tls: true, ..plan(dir.path()) }.write().unwrap();
         assert_eq!(ready.datacenters[1].nodes[0].rest, "https://127.0.0.1:9101");

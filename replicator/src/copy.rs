@@ -91,7 +91,7 @@ pub enum CopyEvent {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopyEffect {
     /// Requests that the member count this datacenter as having nothing, on all of its nodes.
-    AskToCount { member: DatacenterId },
+    RequestCount { member: DatacenterId },
     /// Reads the rows after the key `after` and merges them. `view` is a view that the member already holds, or `None`.
     CopyPart { from: DatacenterId, view: Option<u64>, after: Bytes },
     /// Commits the end of this stage: after `Merged` it moves the cursors, and after `Logs` it ends the copy.
@@ -192,7 +192,7 @@ impl<P: Plant> PartitionCopy<P> {
     fn complete(&mut self, effect: CopyEffect, event: CopyEvent) {
         (self.failures, self.problem) = (0, None);
         match (effect, event) {
-            (CopyEffect::AskToCount { member }, CopyEvent::Counted) => drop(self.counted.insert(member)),
+            (CopyEffect::RequestCount { member }, CopyEvent::Counted) => drop(self.counted.insert(member)),
             (CopyEffect::TakeBack { member }, CopyEvent::TookBack) => drop(self.returned.insert(member)),
             (CopyEffect::TakeBack { member }, CopyEvent::TookTooLate) => {
                 (self.source, self.starts_again) = (Some(member), true);
@@ -236,7 +236,7 @@ impl<P: Plant> PartitionCopy<P> {
             CopyStage::Rows { after } => {
                 let counts = self.needs.to_be_counted && !self.plant.has(Planted::CopiedBeforeCounted);
                 match self.missing(&self.counted).filter(|_| counts) {
-                    Some(member) => CopyEffect::AskToCount { member },
+                    Some(member) => CopyEffect::RequestCount { member },
                     None => {
                         let only = self.source.filter(|source| self.members.contains(source));
                         let nearest = only.or_else(|| self.turn(self.members.iter().copied()));
@@ -298,8 +298,8 @@ mod tests {
     fn a_lost_datacenter_is_counted_everywhere_before_it_reads_and_takes_its_log_back_from_all() {
         let mut copy = PartitionCopy::new(LOST, vec![dc(2), dc(3)]);
         let started = CopyEvent::Started { stage: rows("") };
-        assert_eq!(next(&mut copy, started), CopyEffect::AskToCount { member: dc(2) });
-        assert_eq!(next(&mut copy, CopyEvent::Counted), CopyEffect::AskToCount { member: dc(3) });
+        assert_eq!(next(&mut copy, started), CopyEffect::RequestCount { member: dc(2) });
+        assert_eq!(next(&mut copy, CopyEvent::Counted), CopyEffect::RequestCount { member: dc(3) });
         assert_eq!(next(&mut copy, CopyEvent::Counted), part(2, None, ""));
         assert_eq!(next(&mut copy, CopyEvent::Merged { view: 7, stage: rows("k") }), part(2, Some(7), "k"));
         let merged = CopyEvent::Merged { view: 7, stage: CopyStage::Merged };
@@ -321,7 +321,10 @@ mod tests {
         );
         assert_eq!(next(&mut copy, CopyEvent::TookBack), CopyEffect::TakeBack { member: dc(3) });
         assert_eq!(next(&mut copy, CopyEvent::TookTooLate), CopyEffect::StartAgain);
-        assert_eq!(next(&mut copy, CopyEvent::Committed { stage: rows("") }), CopyEffect::AskToCount { member: dc(2) });
+        assert_eq!(
+            next(&mut copy, CopyEvent::Committed { stage: rows("") }),
+            CopyEffect::RequestCount { member: dc(2) }
+        );
         next(&mut copy, CopyEvent::Counted);
         assert_eq!(next(&mut copy, CopyEvent::Counted), part(3, None, ""));
     }
@@ -345,11 +348,11 @@ mod tests {
     fn an_unreachable_member_holds_the_copy_of_a_new_datacenter_until_it_is_no_member() {
         let mut copy = PartitionCopy::new(CopyNeeds { own_log: false, ..LOST }, vec![dc(2), dc(3)]);
         next(&mut copy, CopyEvent::Started { stage: rows("") });
-        assert_eq!(next(&mut copy, CopyEvent::Counted), CopyEffect::AskToCount { member: dc(3) });
+        assert_eq!(next(&mut copy, CopyEvent::Counted), CopyEffect::RequestCount { member: dc(3) });
         for _ in 0..20 {
             let retry = next(&mut copy, CopyEvent::Failed { reason: "no route".to_owned() });
             assert!(matches!(retry, CopyEffect::Retry { after_ms } if after_ms <= BACKOFF_MS_MAX));
-            assert_eq!(next(&mut copy, CopyEvent::Tick), CopyEffect::AskToCount { member: dc(3) });
+            assert_eq!(next(&mut copy, CopyEvent::Tick), CopyEffect::RequestCount { member: dc(3) });
         }
         next(&mut copy, CopyEvent::Failed { reason: "no route".to_owned() });
         copy.set_members(vec![dc(2)]);

@@ -37,7 +37,7 @@ const BACKLOG_MS: u64 = 2_000;
 /// The longest that one chunk waits. Clients time out after a minute without a response.
 pub const WAIT_MS_MAX: u64 = 10_000;
 /// A waiting chunk checks again after this at the latest, because the limit may have been lifted.
-pub const ASK_MS_MAX: u64 = 100;
+pub const POLL_MS_MAX: u64 = 100;
 /// A destination that has not reported for this long slows no write, and gets an allowance when it reports again.
 pub const REPORT_AGE_MS_MAX: u64 = 2_000;
 /// A destination's speed is measured over this window, or over at least a quarter of it when there are not enough
@@ -79,7 +79,7 @@ pub struct WritePressure {
     destinations: BTreeMap<DatacenterId, Destination>,
     passed: Course,
     passed_total: u64,
-    asked: u64,
+    requested: u64,
     granted: u64,
     granted_at_ms: u64,
     /// Waiting chunks whose clients have disconnected: the queue position (after `granted`) and the cost of each.
@@ -119,7 +119,7 @@ impl WritePressure {
             let passed_ms = now_ms.saturating_sub(before.reported_at_ms);
             allowance_ms = before.allowance_ms.saturating_sub(passed_ms.div_ceil(2)).min(age_or_all);
             done = before.done;
-            slows = before.slows && self.granted < self.asked;
+            slows = before.slows && self.granted < self.requested;
         }
         match durable_at_ms.and_then(|at_ms| self.passed.at(at_ms)) {
             Some(total) => {
@@ -139,12 +139,12 @@ impl WritePressure {
     /// Queues a chunk of `size` bytes that is to be appended; `wait_ms` returns when it may be.
     pub fn enter(&mut self, now_ms: u64, size: usize) -> Turn {
         self.grant(now_ms);
-        let turn = Turn { since_ms: now_ms, after: self.asked, cost: CHUNK_COST + size as u64 };
-        self.asked += turn.cost;
+        let turn = Turn { since_ms: now_ms, after: self.requested, cost: CHUNK_COST + size as u64 };
+        self.requested += turn.cost;
         turn
     }
 
-    /// After how many milliseconds, at most `ASK_MS_MAX`, the chunk must call again. `None` when it may pass; do not
+    /// After how many milliseconds, at most `POLL_MS_MAX`, the chunk must call again. `None` when it may pass; do not
     /// call again after that.
     pub fn wait_ms(&mut self, now_ms: u64, turn: &Turn) -> Option<u64> {
         self.grant(now_ms);
@@ -152,7 +152,7 @@ impl WritePressure {
         if turn.after > self.granted && left_ms > 0 {
             let speed = self.bound(now_ms).map_or(u64::MAX, |(_, speed)| speed);
             let wait_ms = time_ms(turn.after - self.granted, speed);
-            return Some(wait_ms.clamp(1, left_ms.min(ASK_MS_MAX)));
+            return Some(wait_ms.clamp(1, left_ms.min(POLL_MS_MAX)));
         }
         if turn.after > self.granted {
             self.granted = turn.after;
@@ -173,7 +173,7 @@ impl WritePressure {
     pub fn delay(&self, now_ms: u64) -> Option<WriteDelay> {
         let (destination, speed) = self.bound(now_ms)?;
         let left: u64 = self.left.values().sum();
-        let waiting = self.asked.saturating_sub(self.granted_by(now_ms, speed) + left);
+        let waiting = self.requested.saturating_sub(self.granted_by(now_ms, speed) + left);
         let delay_ms = time_ms(waiting, speed).min(WAIT_MS_MAX);
         let lag_ms = self.destinations[&destination].lag_ms?;
         (delay_ms > 0).then_some(WriteDelay { destination, delay_ms, lag_ms })
@@ -192,18 +192,18 @@ impl WritePressure {
 
     fn granted_by(&self, now_ms: u64, speed: u64) -> u64 {
         let passed_ms = now_ms.saturating_sub(self.granted_at_ms);
-        self.asked.min(self.granted.saturating_add(speed.saturating_mul(passed_ms) / 1000))
+        self.requested.min(self.granted.saturating_add(speed.saturating_mul(passed_ms) / 1000))
     }
 
     fn grant(&mut self, now_ms: u64) {
-        self.granted = self.bound(now_ms).map_or(self.asked, |(_, speed)| self.granted_by(now_ms, speed));
+        self.granted = self.bound(now_ms).map_or(self.requested, |(_, speed)| self.granted_by(now_ms, speed));
         self.granted_at_ms = now_ms;
         self.pass_left();
     }
 
     fn pass_left(&mut self) {
         while let Some(place) = self.left.first_entry().filter(|place| *place.key() <= self.granted) {
-            self.granted = self.asked.min(self.granted + place.remove());
+            self.granted = self.requested.min(self.granted + place.remove());
         }
     }
 }
@@ -450,7 +450,7 @@ mod tests {
     #[test]
     fn the_delay_of_a_chunk_is_bounded() {
         let mut world = World::new(100 << 20, 1 << 20, 400);
-        assert!((WAIT_MS_MAX..=WAIT_MS_MAX + ASK_MS_MAX).contains(&world.run(60).wait_ms));
+        assert!((WAIT_MS_MAX..=WAIT_MS_MAX + POLL_MS_MAX).contains(&world.run(60).wait_ms));
     }
 
     #[test]
@@ -564,7 +564,7 @@ mod tests {
                 let turn = pressure.enter(now_ms, size);
                 let mut requested_ms = now_ms;
                 while let Some(wait_ms) = pressure.wait_ms(requested_ms, &turn) {
-                    prop_assert!((1..=ASK_MS_MAX).contains(&wait_ms));
+                    prop_assert!((1..=POLL_MS_MAX).contains(&wait_ms));
                     requested_ms += wait_ms;
                 }
                 prop_assert!(requested_ms - now_ms <= WAIT_MS_MAX);

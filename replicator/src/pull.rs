@@ -26,14 +26,14 @@ pub enum PullDecision {
 /// Why a cursor is not a position in this log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PullRefusal {
-    #[error("cursor of origin {asked} for the log of origin {origin}")]
-    WrongOrigin { origin: DatacenterId, asked: DatacenterId },
-    #[error("cursor {asked:?} lies beyond the head {head:?}: this log went back in time")]
-    BeyondHead { head: LogPosition, asked: LogPosition },
-    #[error("cursor {asked:?} names no entry of this log")]
-    UnknownPosition { asked: LogPosition },
-    #[error("cursor {asked:?} has another history: the hash here is {here:?}")]
-    HashMismatch { asked: LogPosition, here: EntryHash },
+    #[error("cursor of origin {requested} for the log of origin {origin}")]
+    WrongOrigin { origin: DatacenterId, requested: DatacenterId },
+    #[error("cursor {requested:?} lies beyond the head {head:?}: this log went back in time")]
+    BeyondHead { head: LogPosition, requested: LogPosition },
+    #[error("cursor {requested:?} names no entry of this log")]
+    UnknownPosition { requested: LogPosition },
+    #[error("cursor {requested:?} has another history: the hash here is {here:?}")]
+    HashMismatch { requested: LogPosition, here: EntryHash },
 }
 
 /// Decides a pull (rollback-detected): a cursor is served only if this log holds exactly the entry that it names, hash
@@ -58,26 +58,30 @@ pub fn decide_pull_planted(
     cursor: &LogPosition,
     hash_at_cursor: Option<EntryHash>,
 ) -> PullDecision {
-    let (head, asked) = (head.position, *cursor);
+    let (head, requested) = (head.position, *cursor);
     if plant.has(Planted::CursorNotCompared) {
-        let is_behind = asked.sequence < head.sequence;
-        return if is_behind { PullDecision::Serve { from: asked.sequence.next() } } else { PullDecision::UpToDate };
+        let is_behind = requested.sequence < head.sequence;
+        return if is_behind {
+            PullDecision::Serve { from: requested.sequence.next() }
+        } else {
+            PullDecision::UpToDate
+        };
     }
-    if asked.origin != head.origin {
-        return PullDecision::Refuse(PullRefusal::WrongOrigin { origin: head.origin, asked: asked.origin });
+    if requested.origin != head.origin {
+        return PullDecision::Refuse(PullRefusal::WrongOrigin { origin: head.origin, requested: requested.origin });
     }
-    if asked.sequence > head.sequence || asked.incarnation > head.incarnation {
-        return PullDecision::Refuse(PullRefusal::BeyondHead { head, asked });
+    if requested.sequence > head.sequence || requested.incarnation > head.incarnation {
+        return PullDecision::Refuse(PullRefusal::BeyondHead { head, requested });
     }
-    let here = if asked.sequence == Sequence::ZERO { Some(EntryHash::START) } else { hash_at_cursor };
+    let here = if requested.sequence == Sequence::ZERO { Some(EntryHash::START) } else { hash_at_cursor };
     match here {
-        Some(here) if here != asked.hash => PullDecision::Refuse(PullRefusal::HashMismatch { asked, here }),
-        _ if asked.sequence.next() < oldest_kept => PullDecision::NeedsFullSync,
+        Some(here) if here != requested.hash => PullDecision::Refuse(PullRefusal::HashMismatch { requested, here }),
+        _ if requested.sequence.next() < oldest_kept => PullDecision::NeedsFullSync,
         // The entry at the cursor was trimmed, so its hash can't be compared.
-        None if asked.sequence < oldest_kept => PullDecision::NeedsFullSync,
-        None => PullDecision::Refuse(PullRefusal::UnknownPosition { asked }),
-        Some(_) if asked.sequence == head.sequence => PullDecision::UpToDate,
-        Some(_) => PullDecision::Serve { from: asked.sequence.next() },
+        None if requested.sequence < oldest_kept => PullDecision::NeedsFullSync,
+        None => PullDecision::Refuse(PullRefusal::UnknownPosition { requested }),
+        Some(_) if requested.sequence == head.sequence => PullDecision::UpToDate,
+        Some(_) => PullDecision::Serve { from: requested.sequence.next() },
     }
 }
 

@@ -202,7 +202,7 @@ def bob(clients):
 
 
 @pytest.fixture(scope="session")
-def nobody(clients):
+def anonymous(clients):
     return clients(None)
 
 
@@ -235,21 +235,21 @@ def refused(status, code=None):
     """Expects an error response with this status and S3 code; for HEAD requests and 304 the code is the status."""
     with pytest.raises(ClientError) as caught:
         yield caught
-    answer = caught.value.response
-    seen = (answer["ResponseMetadata"]["HTTPStatusCode"], answer["Error"]["Code"])
-    assert seen == (status, str(status) if code is None else code), answer
+    response = caught.value.response
+    seen = (response["ResponseMetadata"]["HTTPStatusCode"], response["Error"]["Code"])
+    assert seen == (status, str(status) if code is None else code), response
 
 
-def status(answer):
-    return answer["ResponseMetadata"]["HTTPStatusCode"]
+def status(response):
+    return response["ResponseMetadata"]["HTTPStatusCode"]
 
 
-def headers(answer):
-    return answer["ResponseMetadata"]["HTTPHeaders"]
+def headers(response):
+    return response["ResponseMetadata"]["HTTPHeaders"]
 
 
-def body(answer):
-    return answer["Body"].read()
+def body(response):
+    return response["Body"].read()
 
 
 class Signer(botocore.auth.S3SigV4Auth):
@@ -269,7 +269,7 @@ class Raw:
     def __init__(self, cluster):
         self.cluster = cluster
 
-    class Answer:
+    class Response:
         def __init__(self, response):
             self.status = response.status
             self.headers = {name.lower(): value for name, value in response.getheaders()}
@@ -337,7 +337,7 @@ class Raw:
             connection.endheaders()
             if body:
                 connection.send(body)
-            return self.Answer(connection.getresponse())
+            return self.Response(connection.getresponse())
         finally:
             connection.close()
 

@@ -10,9 +10,9 @@ KNOWN = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers"
 LOGS = "http://acs.amazonaws.com/groups/s3/LogDelivery"
 
 
-def grants(answer):
+def grants(response):
     return sorted(
-        (grant["Grantee"].get("URI") or grant["Grantee"]["ID"], grant["Permission"]) for grant in answer["Grants"]
+        (grant["Grantee"].get("URI") or grant["Grantee"]["ID"], grant["Permission"]) for grant in response["Grants"]
     )
 
 
@@ -29,8 +29,8 @@ class TestLists:
     )
     def test_canned_acl_of_a_bucket(self, s3, bucket, canned, wanted):
         s3.put_bucket_acl(Bucket=bucket, ACL=canned)
-        answer = s3.get_bucket_acl(Bucket=bucket)
-        assert grants(answer) == sorted([("ann", "FULL_CONTROL"), *wanted]) and answer["Owner"]["ID"] == "ann"
+        response = s3.get_bucket_acl(Bucket=bucket)
+        assert grants(response) == sorted([("ann", "FULL_CONTROL"), *wanted]) and response["Owner"]["ID"] == "ann"
 
     @pytest.mark.parametrize(
         "canned, wanted",
@@ -49,14 +49,14 @@ class TestLists:
         s3.put_object_acl(Bucket=bucket, Key="k", ACL="private")
         assert grants(s3.get_object_acl(Bucket=bucket, Key="k")) == [("ann", "FULL_CONTROL")]
 
-    def test_canned_acl_at_creation(self, s3, nobody):
+    def test_canned_acl_at_creation(self, s3, anonymous):
         name = fresh_name()
         s3.create_bucket(Bucket=name, ACL="public-read")
-        assert "Contents" not in nobody.list_objects_v2(Bucket=name)
+        assert "Contents" not in anonymous.list_objects_v2(Bucket=name)
 
     def test_an_unknown_canned_acl_is_refused(self, raw, bucket):
-        answer = raw("PUT", f"/{bucket}?acl", {"x-amz-acl": "public"})
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("PUT", f"/{bucket}?acl", {"x-amz-acl": "public"})
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_grants_by_headers(self, s3, bucket):
         s3.put_object(
@@ -85,8 +85,8 @@ class TestLists:
         assert body(bob.get_object(Bucket=bucket, Key="k")) == b"x"
         with refused(403, "AccessDenied"):
             bob.get_object_acl(Bucket=bucket, Key="k")
-        answer = s3.get_object_acl(Bucket=bucket, Key="k")
-        assert {grant["Grantee"].get("DisplayName") for grant in answer["Grants"]} <= {"ann", "bob", None}
+        response = s3.get_object_acl(Bucket=bucket, Key="k")
+        assert {grant["Grantee"].get("DisplayName") for grant in response["Grants"]} <= {"ann", "bob", None}
 
     def test_grants_by_email(self, s3, bucket):
         policy = {
@@ -114,18 +114,18 @@ class TestLists:
         with refused(400, "MalformedACLError"):
             s3.put_bucket_acl(Bucket=bucket, AccessControlPolicy={"Grants": grants_of_bob})
         document = b"<AccessControlPolicy><Owner><ID>ann</ID></Owner><AccessControlList/></AccessControlPolicy>"
-        answer = raw("PUT", f"/{bucket}?acl", {"x-amz-acl": "private"}, document)
-        assert (answer.status, answer.code) == (400, "UnexpectedContent")
+        response = raw("PUT", f"/{bucket}?acl", {"x-amz-acl": "private"}, document)
+        assert (response.status, response.code) == (400, "UnexpectedContent")
 
     def test_an_unknown_permission_is_refused(self, raw, bucket):
         document = (
             b'<AccessControlPolicy xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance">'
-            b'<Owner><ID>ann</ID></Owner><AccessControlList><Grant>'
+            b"<Owner><ID>ann</ID></Owner><AccessControlList><Grant>"
             b'<Grantee xsi:type="CanonicalUser"><ID>bob</ID></Grantee><Permission>EVERYTHING</Permission>'
-            b'</Grant></AccessControlList></AccessControlPolicy>'
+            b"</Grant></AccessControlList></AccessControlPolicy>"
         )
-        answer = raw("PUT", f"/{bucket}?acl", body=document)
-        assert (answer.status, answer.code) == (400, "MalformedACLError") or (answer.status, answer.code) == (
+        response = raw("PUT", f"/{bucket}?acl", body=document)
+        assert (response.status, response.code) == (400, "MalformedACLError") or (response.status, response.code) == (
             400,
             "MalformedXML",
         )
@@ -173,14 +173,14 @@ class TestLists:
             ("authenticated-read", "authenticated-read", set()),
         ],
     )
-    def test_anonymous_clients_need_a_grant(self, s3, nobody, bucket, bucket_list, object_list, may):
+    def test_anonymous_clients_need_a_grant(self, s3, anonymous, bucket, bucket_list, object_list, may):
         s3.put_bucket_acl(Bucket=bucket, ACL=bucket_list)
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL=object_list)
         calls = {
-            "get": lambda: nobody.get_object(Bucket=bucket, Key="k"),
-            "list": lambda: nobody.list_objects(Bucket=bucket),
-            "put": lambda: nobody.put_object(Bucket=bucket, Key="new"),
-            "delete": lambda: nobody.delete_object(Bucket=bucket, Key="k"),
+            "get": lambda: anonymous.get_object(Bucket=bucket, Key="k"),
+            "list": lambda: anonymous.list_objects(Bucket=bucket),
+            "put": lambda: anonymous.put_object(Bucket=bucket, Key="new"),
+            "delete": lambda: anonymous.delete_object(Bucket=bucket, Key="k"),
         }
         for name, call in calls.items():
             if name in may:
@@ -228,23 +228,23 @@ class TestPolicies:
         with refused(404, "NoSuchBucketPolicy"):
             s3.get_bucket_policy(Bucket=bucket)
 
-    def test_a_public_policy_allows_anonymous_reads(self, s3, nobody, bucket):
+    def test_a_public_policy_allows_anonymous_reads(self, s3, anonymous, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
         s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": ["s3:GetObject", "s3:ListBucket"]}))
         assert (
-            body(nobody.get_object(Bucket=bucket, Key="k")) == b"x"
-            and nobody.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
+            body(anonymous.get_object(Bucket=bucket, Key="k")) == b"x"
+            and anonymous.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
         )
         with refused(404, "NoSuchKey"):
-            nobody.get_object(Bucket=bucket, Key="nothing")
+            anonymous.get_object(Bucket=bucket, Key="nothing")
         with refused(403, "AccessDenied"):
-            nobody.put_object(Bucket=bucket, Key="k")
+            anonymous.put_object(Bucket=bucket, Key="k")
 
     @pytest.mark.parametrize(
         "principal",
         [{"AWS": "arn:aws:iam::bob:root"}, {"AWS": "bob"}, {"AWS": ["arn:aws:iam::bob:root"]}, {"AWS": "*"}],
     )
-    def test_a_policy_for_another_account(self, s3, bob, nobody, bucket, principal):
+    def test_a_policy_for_another_account(self, s3, bob, anonymous, bucket, principal):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
         s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": principal}))
         assert body(bob.get_object(Bucket=bucket, Key="k")) == b"x"
@@ -382,8 +382,8 @@ class TestPolicies:
         ],
     )
     def test_malformed_policies_are_refused(self, raw, bucket, document):
-        answer = raw("PUT", f"/{bucket}?policy", body=document.encode())
-        assert (answer.status, answer.code) in (
+        response = raw("PUT", f"/{bucket}?policy", body=document.encode())
+        assert (response.status, response.code) in (
             [(400, "MalformedPolicy"), (400, "MissingRequestBodyError")] if not document else [(400, "MalformedPolicy")]
         )
 
@@ -464,15 +464,15 @@ class TestPublicAccessBlock:
                 s3.put_object(Bucket=bucket, Key="k", ACL=canned)
         s3.put_bucket_acl(Bucket=bucket, ACL="private")
 
-    def test_public_acls_are_ignored(self, s3, nobody, bucket):
+    def test_public_acls_are_ignored(self, s3, anonymous, bucket):
         s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
         s3.put_object(Bucket=bucket, Key="k", ACL="public-read")
-        assert status(nobody.get_object(Bucket=bucket, Key="k")) == 200
+        assert status(anonymous.get_object(Bucket=bucket, Key="k")) == 200
         s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={**BLOCK, "IgnorePublicAcls": True})
         with refused(403, "AccessDenied"):
-            nobody.get_object(Bucket=bucket, Key="k")
+            anonymous.get_object(Bucket=bucket, Key="k")
         with refused(403, "AccessDenied"):
-            nobody.list_objects(Bucket=bucket)
+            anonymous.list_objects(Bucket=bucket)
 
     def test_public_policies_are_refused(self, s3, bucket):
         s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={**BLOCK, "BlockPublicPolicy": True})
@@ -483,14 +483,14 @@ class TestPublicAccessBlock:
             Policy=policy(bucket, {"Action": "s3:GetObject", "Principal": {"AWS": "arn:aws:iam::bob:root"}}),
         )
 
-    def test_public_buckets_are_restricted(self, s3, nobody, bob, bucket):
+    def test_public_buckets_are_restricted(self, s3, anonymous, bob, bucket):
         s3.put_object(Bucket=bucket, Key="k")
         s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject"}))
-        assert status(nobody.get_object(Bucket=bucket, Key="k")) == 200
+        assert status(anonymous.get_object(Bucket=bucket, Key="k")) == 200
         s3.put_public_access_block(
             Bucket=bucket, PublicAccessBlockConfiguration={**BLOCK, "RestrictPublicBuckets": True}
         )
-        for client in (nobody, bob):
+        for client in (anonymous, bob):
             with refused(403, "AccessDenied"):
                 client.get_object(Bucket=bucket, Key="k")
         assert status(s3.get_object(Bucket=bucket, Key="k")) == 200
@@ -511,8 +511,8 @@ class TestOwnership:
 
     def test_an_unknown_ownership_is_refused(self, raw, bucket):
         document = b"<OwnershipControls><Rule><ObjectOwnership>Mine</ObjectOwnership></Rule></OwnershipControls>"
-        answer = raw("PUT", f"/{bucket}?ownershipControls", body=document)
-        assert (answer.status, answer.code) == (400, "MalformedXML")
+        response = raw("PUT", f"/{bucket}?ownershipControls", body=document)
+        assert (response.status, response.code) == (400, "MalformedXML")
 
     def test_buckets_with_enforced_ownership_refuse_acls(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k")

@@ -40,7 +40,7 @@ def lines(s3, target, count):
         time.sleep(0.5)
 
 
-def test_requests_are_logged(s3, bob, nobody, raw, clients, logged):
+def test_requests_are_logged(s3, bob, anonymous, raw, clients, logged):
     bucket, target = logged
     log(s3, bucket, target)
     put = s3.put_object(Bucket=bucket, Key="a key", Body=b"12345")
@@ -112,7 +112,7 @@ def test_logs_have_the_grants_of_their_target(s3, bob, logged):
     assert b"REST.HEAD.BUCKET" in body(bob.get_object(Bucket=target, Key=keys[0]))
 
 
-def test_logs_are_not_public_where_public_access_is_blocked(s3, nobody, logged):
+def test_logs_are_not_public_where_public_access_is_blocked(s3, anonymous, logged):
     bucket, target = logged
     log(
         s3,
@@ -129,7 +129,7 @@ def test_logs_are_not_public_where_public_access_is_blocked(s3, nobody, logged):
     s3.head_bucket(Bucket=bucket)
     keys, _ = lines(s3, target, 1)
     with refused(403, "AccessDenied"):
-        nobody.get_object(Bucket=target, Key=keys[0])
+        anonymous.get_object(Bucket=target, Key=keys[0])
 
 
 def test_logging_is_turned_off(s3, logged):
@@ -166,7 +166,7 @@ def test_target_grants_need_acls(s3, logged):
 def test_each_deleted_key_is_logged(s3, logged):
     bucket, target = logged
     log(s3, bucket, target)
-    answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a b"}, {"Key": "c", "VersionId": "none"}]})
+    response = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a b"}, {"Key": "c", "VersionId": "none"}]})
     lines(s3, target, 3)
     keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket=target)["Contents"]]
     found = [
@@ -174,7 +174,7 @@ def test_each_deleted_key_is_logged(s3, logged):
         for key in keys
         for line in body(s3.get_object(Bucket=target, Key=key)).decode().splitlines()
     ]
-    found = [fields for fields in found if fields[5] == headers(answer)["x-amz-request-id"]]
+    found = [fields for fields in found if fields[5] == headers(response)["x-amz-request-id"]]
     assert {len(fields) for fields in found} == {27}
     assert [(fields[6], fields[7], fields[9], fields[10]) for fields in found] == [
         ("REST.POST.MULTI_OBJECT_DELETE", "-", "200", "-"),

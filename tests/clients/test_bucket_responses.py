@@ -18,8 +18,8 @@ def test_creating_an_existing_bucket_does_not_change_it(s3, bucket, more):
 def test_an_unknown_location_constraint_is_refused(raw):
     document = "<CreateBucketConfiguration><LocationConstraint>{}</LocationConstraint></CreateBucketConfiguration>"
     for unknown in ("no region!", "mars", "dc-x"):
-        answer = raw("PUT", f"/{fresh_name()}", body=document.format(unknown).encode())
-        assert (answer.status, answer.code) == (400, "InvalidLocationConstraint")
+        response = raw("PUT", f"/{fresh_name()}", body=document.format(unknown).encode())
+        assert (response.status, response.code) == (400, "InvalidLocationConstraint")
     for known in ("", "EU", "dc-c", "us-gov-west-1"):
         assert raw("PUT", f"/{fresh_name()}", body=document.format(known).encode()).status == 200
 
@@ -45,8 +45,8 @@ def test_buckets_of_a_region(s3):
 
 def test_refusals_contain_the_region(raw, bucket):
     for method in ("HEAD", "GET"):
-        answer = raw(method, f"/{bucket}", user="bob")
-        assert (answer.status, answer.headers["x-amz-bucket-region"]) == (403, "dc-a")
+        response = raw(method, f"/{bucket}", user="bob")
+        assert (response.status, response.headers["x-amz-bucket-region"]) == (403, "dc-a")
 
 
 class TestRequesterPays:
@@ -56,12 +56,12 @@ class TestRequesterPays:
         s3.put_bucket_request_payment(Bucket=bucket, RequestPaymentConfiguration={"Payer": "Requester"})
         return bucket
 
-    def test_other_accounts_must_agree_to_pay(self, s3, bob, nobody, paid):
-        for client in (bob, nobody):
+    def test_other_accounts_must_agree_to_pay(self, s3, bob, anonymous, paid):
+        for client in (bob, anonymous):
             with refused(403, "AccessDenied"):
                 client.get_object(Bucket=paid, Key="k")
-        answer = bob.get_object(Bucket=paid, Key="k", RequestPayer="requester")
-        assert body(answer) == b"x" and answer["RequestCharged"] == "requester"
+        response = bob.get_object(Bucket=paid, Key="k", RequestPayer="requester")
+        assert body(response) == b"x" and response["RequestCharged"] == "requester"
         assert "RequestCharged" not in s3.get_object(Bucket=paid, Key="k")
 
     def test_a_copy_from_the_bucket_must_agree_to_pay(self, bob, paid):
@@ -125,12 +125,12 @@ def test_unsupported_configurations_are_refused(s3, raw, bucket):
     s3.create_bucket(Bucket=dotted)
     with refused(400, "InvalidRequest"):
         s3.put_bucket_accelerate_configuration(Bucket=dotted, AccelerateConfiguration={"Status": "Enabled"})
-    answer = raw(
+    response = raw(
         "PUT",
         f"/{bucket}?versioning",
         body=b"<VersioningConfiguration><Status>Enabled</Status><MfaDelete>Maybe</MfaDelete></VersioningConfiguration>",
     )
-    assert (answer.status, answer.code) == (400, "MalformedXML")
+    assert (response.status, response.code) == (400, "MalformedXML")
     # EventBridge is refused, because accepting it would silently send no notifications.
     with refused(501, "NotImplemented"):
         s3.put_bucket_notification_configuration(
@@ -161,25 +161,25 @@ def test_bucket_tags_allow_the_characters_of_s3(s3, bucket, key, value, good):
 def test_a_lifecycle_returns_its_minimum_object_size(s3, raw, bucket):
     """Terraform waits until the response contains the requested value."""
     rules = {"Rules": [{"ID": "a", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}}]}
-    for asked, returned in (
+    for options, returned in (
         ({}, "all_storage_classes_128K"),
         ({"TransitionDefaultMinimumObjectSize": "varies_by_storage_class"}, "varies_by_storage_class"),
     ):
         assert (
-            s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules, **asked)[
+            s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules, **options)[
                 "TransitionDefaultMinimumObjectSize"
             ]
             == returned
         )
-        answer = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
-        assert answer["TransitionDefaultMinimumObjectSize"] == returned and answer["Rules"] == rules["Rules"]
+        response = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
+        assert response["TransitionDefaultMinimumObjectSize"] == returned and response["Rules"] == rules["Rules"]
     assert 'rule-id="a"' in headers(s3.put_object(Bucket=bucket, Key="k"))["x-amz-expiration"]
     document = (
         b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/>"
         b"<Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>"
     )
-    answer = raw("PUT", f"/{bucket}?lifecycle", {"x-amz-transition-default-minimum-object-size": "tiny"}, document)
-    assert (answer.status, answer.code) == (400, "InvalidArgument")
+    response = raw("PUT", f"/{bucket}?lifecycle", {"x-amz-transition-default-minimum-object-size": "tiny"}, document)
+    assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 class TestPolicyStatus:
@@ -216,8 +216,8 @@ def test_enforced_ownership_gives_all_objects_to_the_owner(s3, bob, bucket):
     s3.put_bucket_ownership_controls(
         Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
     )
-    answer = s3.get_object_acl(Bucket=bucket, Key="k")
-    assert answer["Owner"]["ID"] == "ann" and [grant["Grantee"]["ID"] for grant in answer["Grants"]] == ["ann"]
+    response = s3.get_object_acl(Bucket=bucket, Key="k")
+    assert response["Owner"]["ID"] == "ann" and [grant["Grantee"]["ID"] for grant in response["Grants"]] == ["ann"]
     for entries in (
         s3.list_objects(Bucket=bucket)["Contents"],
         s3.list_objects_v2(Bucket=bucket, FetchOwner=True)["Contents"],
@@ -267,8 +267,10 @@ def test_documents_have_their_namespace(s3, raw, locked, query, root):
         "Resource": f"arn:aws:s3:::{locked}/*",
     }
     s3.put_bucket_policy(Bucket=locked, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
-    answer = raw("GET", f"/{locked}?{query}")
-    assert answer.status == 200 and f'<{root} xmlns="http://s3.amazonaws.com/doc/2006-03-01/">'.encode() in answer.body
+    response = raw("GET", f"/{locked}?{query}")
+    assert (
+        response.status == 200 and f'<{root} xmlns="http://s3.amazonaws.com/doc/2006-03-01/">'.encode() in response.body
+    )
     assert raw("GET", f"/{locked}?policy").headers["content-type"] == "application/json"
 
 

@@ -8,8 +8,8 @@ from conftest import fresh_name, headers, refused, status
 
 @pytest.mark.parametrize("name", ["ab", "a" * 64, "1.2.3.4", "192.168.5.123"])
 def test_a_name_of_bad_length_or_shape_is_refused(raw, name):
-    answer = raw("PUT", f"/{name}")
-    assert (answer.status, answer.code) == (400, "InvalidBucketName")
+    response = raw("PUT", f"/{name}")
+    assert (response.status, response.code) == (400, "InvalidBucketName")
 
 
 @pytest.mark.parametrize(
@@ -29,14 +29,14 @@ def test_a_name_of_bad_length_or_shape_is_refused(raw, name):
     ],
 )
 def test_a_name_with_bad_characters_is_refused(raw, name):
-    answer = raw("PUT", f"/{name}")
-    assert (answer.status, answer.code) == (400, "InvalidBucketName")
+    response = raw("PUT", f"/{name}")
+    assert (response.status, response.code) == (400, "InvalidBucketName")
 
 
 @pytest.mark.parametrize("name", ["abc", "a.b.c", "0digit", "a" * 63, "with-dash-and.dot"])
 def test_valid_names_are_accepted(s3, name):
-    answer = s3.create_bucket(Bucket=name)
-    assert status(answer) == 200 and answer["Location"] == f"/{name}"
+    response = s3.create_bucket(Bucket=name)
+    assert status(response) == 200 and response["Location"] == f"/{name}"
     assert status(s3.head_bucket(Bucket=name)) == 200
 
 
@@ -58,9 +58,9 @@ def test_creating_a_bucket_of_another_account_conflicts(bob, bucket):
         bob.create_bucket(Bucket=bucket)
 
 
-def test_anonymous_clients_create_no_buckets(nobody):
+def test_anonymous_clients_create_no_buckets(anonymous):
     with refused(403, "AccessDenied"):
-        nobody.create_bucket(Bucket=fresh_name())
+        anonymous.create_bucket(Bucket=fresh_name())
 
 
 def test_the_requested_location_is_returned(s3):
@@ -71,15 +71,15 @@ def test_the_requested_location_is_returned(s3):
 
 def test_a_malformed_configuration_creates_no_bucket(raw, s3):
     name = fresh_name()
-    answer = raw("PUT", f"/{name}", body=b"<CreateBucketConfiguration><LocationCons")
-    assert (answer.status, answer.code) == (400, "MalformedXML")
+    response = raw("PUT", f"/{name}", body=b"<CreateBucketConfiguration><LocationCons")
+    assert (response.status, response.code) == (400, "MalformedXML")
     with refused(404):
         s3.head_bucket(Bucket=name)
 
 
 def test_head_of_a_missing_bucket_has_no_body(raw):
-    answer = raw("HEAD", f"/{fresh_name()}")
-    assert (answer.status, answer.body) == (404, b"")
+    response = raw("HEAD", f"/{fresh_name()}")
+    assert (response.status, response.body) == (404, b"")
 
 
 def test_head_bucket_returns_the_region(s3, bucket):
@@ -127,15 +127,15 @@ def test_writes_to_a_missing_bucket_fail(s3):
 
 def test_an_error_names_its_resource_and_request(raw):
     name = fresh_name()
-    answer = raw("GET", f"/{name}/k")
-    assert answer.headers["content-type"].startswith("application/xml")
-    assert answer.code == "NoSuchBucket" and answer.text("BucketName") == name
-    assert answer.text("RequestId") == answer.headers["x-amz-request-id"] and answer.text("HostId")
+    response = raw("GET", f"/{name}/k")
+    assert response.headers["content-type"].startswith("application/xml")
+    assert response.code == "NoSuchBucket" and response.text("BucketName") == name
+    assert response.text("RequestId") == response.headers["x-amz-request-id"] and response.text("HostId")
 
 
 def test_an_error_of_a_key_names_the_key(raw, bucket):
-    answer = raw("GET", f"/{bucket}/nothing")
-    assert (answer.status, answer.code, answer.text("Key")) == (404, "NoSuchKey", "nothing")
+    response = raw("GET", f"/{bucket}/nothing")
+    assert (response.status, response.code, response.text("Key")) == (404, "NoSuchKey", "nothing")
 
 
 def test_every_response_has_a_request_id(s3, bucket):
@@ -174,10 +174,10 @@ def test_the_expected_owner_is_checked(s3, bucket):
 
 class TestListBuckets:
     def test_own_buckets_are_listed_with_owner_and_date(self, s3, bucket):
-        answer = s3.list_buckets()
-        found = next(entry for entry in answer["Buckets"] if entry["Name"] == bucket)
+        response = s3.list_buckets()
+        found = next(entry for entry in response["Buckets"] if entry["Name"] == bucket)
         age = datetime.datetime.now(datetime.timezone.utc) - found["CreationDate"]
-        assert age < datetime.timedelta(minutes=5) and answer["Owner"]["ID"] == "ann"
+        assert age < datetime.timedelta(minutes=5) and response["Owner"]["ID"] == "ann"
 
     def test_accounts_see_only_their_own_buckets(self, bob, bucket):
         assert bucket not in [entry["Name"] for entry in bob.list_buckets()["Buckets"]]
@@ -186,9 +186,9 @@ class TestListBuckets:
         prefix = fresh_name()
         for suffix in "abc":
             s3.create_bucket(Bucket=f"{prefix}-{suffix}")
-        answer = s3.list_buckets(Prefix=prefix)
-        assert [entry["Name"] for entry in answer["Buckets"]] == [f"{prefix}-{suffix}" for suffix in "abc"]
-        assert answer["Prefix"] == prefix and "ContinuationToken" not in answer
+        response = s3.list_buckets(Prefix=prefix)
+        assert [entry["Name"] for entry in response["Buckets"]] == [f"{prefix}-{suffix}" for suffix in "abc"]
+        assert response["Prefix"] == prefix and "ContinuationToken" not in response
 
     def test_pages_continue(self, s3):
         prefix = fresh_name()
@@ -201,16 +201,16 @@ class TestListBuckets:
 
     @pytest.mark.parametrize("value", ["0", "10001", "-1", "x"])
     def test_a_bad_page_size_is_refused(self, raw, value):
-        answer = raw("GET", f"/?max-buckets={value}")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("GET", f"/?max-buckets={value}")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_a_bad_token_is_refused(self, raw):
-        answer = raw("GET", "/?continuation-token=%21%21not-one")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("GET", "/?continuation-token=%21%21not-one")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_anonymous_clients_list_no_buckets(self, raw):
-        answer = raw("GET", "/", user=None)
-        assert answer.status in (307, 403)
+        response = raw("GET", "/", user=None)
+        assert response.status in (307, 403)
 
     def test_buckets_are_listed_by_region(self, s3, bucket):
         assert bucket in [entry["Name"] for entry in s3.list_buckets(BucketRegion="dc-a")["Buckets"]]
@@ -258,8 +258,8 @@ class TestConfigurations:
         ],
     )
     def test_lists_of_missing_configurations_are_empty(self, s3, bucket, operation):
-        answer = getattr(s3, operation)(Bucket=bucket)
-        assert status(answer) == 200 and not answer.get("IsTruncated")
+        response = getattr(s3, operation)(Bucket=bucket)
+        assert status(response) == 200 and not response.get("IsTruncated")
 
     def test_default_configurations_are_returned(self, s3, bucket):
         assert s3.get_bucket_request_payment(Bucket=bucket)["Payer"] == "BucketOwner"
@@ -270,7 +270,7 @@ class TestConfigurations:
             name for name in s3.get_bucket_notification_configuration(Bucket=bucket) if name.endswith("Configurations")
         ]
 
-    def test_an_unknown_subresource_is_not_a_listing(self, s3, bucket):
+    def test_default_notifications_and_payer_are_accepted(self, s3, bucket):
         s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={})
         assert (
             status(s3.put_bucket_request_payment(Bucket=bucket, RequestPaymentConfiguration={"Payer": "BucketOwner"}))
@@ -286,8 +286,8 @@ class TestConfigurations:
         "document", [b"", b"<VersioningConfiguration><Status>Maybe</Status></VersioningConfiguration>", b"<Versioning"]
     )
     def test_bad_versioning_is_malformed(self, raw, bucket, document):
-        answer = raw("PUT", f"/{bucket}?versioning", body=document)
-        assert (answer.status, answer.code) in [(400, "MalformedXML"), (400, "MissingRequestBodyError")]
+        response = raw("PUT", f"/{bucket}?versioning", body=document)
+        assert (response.status, response.code) in [(400, "MalformedXML"), (400, "MissingRequestBodyError")]
 
     def test_a_lifecycle_is_returned(self, s3, bucket):
         rules = [
@@ -339,25 +339,27 @@ class TestConfigurations:
 
 def test_terraform_refresh_reads_every_configuration(s3, versioned):
     """Infrastructure tools send these requests for every bucket: none may return 501 or 500."""
-    asked = [
+    operations = [
         name
         for name in dir(s3)
         if name.startswith(("get_bucket_", "get_object_lock", "get_public"))
         and not name.endswith(("metadata_configuration", "metadata_table_configuration", "abac"))
     ]
-    for name in asked:
+    for name in operations:
         shape = s3.meta.service_model.operation_model(s3.meta.method_to_api_mapping[name]).input_shape
         more = {"Id": "one"} if "Id" in shape.required_members else {}
         try:
-            answer = getattr(s3, name)(Bucket=versioned, **more)
+            response = getattr(s3, name)(Bucket=versioned, **more)
         except s3.exceptions.ClientError as failure:
-            answer = failure.response
-            assert answer["Error"]["Code"].startswith("NoSuch") or answer["Error"]["Code"].endswith("NotFoundError"), (
+            response = failure.response
+            assert response["Error"]["Code"].startswith("NoSuch") or response["Error"]["Code"].endswith(
+                "NotFoundError"
+            ), (
                 name,
-                answer,
+                response,
             )
-        assert status(answer) in (200, 404), (name, answer)
-    assert len(asked) > 15
+        assert status(response) in (200, 404), (name, response)
+    assert len(operations) > 15
 
 
 def test_an_upload_returns_its_abort_date(s3, bucket):
@@ -368,8 +370,8 @@ def test_an_upload_returns_its_abort_date(s3, bucket):
         "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 3},
     }
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
-    answer = s3.create_multipart_upload(Bucket=bucket, Key="a/k")
-    assert answer["AbortRuleId"] == "parts" and (answer["AbortDate"].hour, answer["AbortDate"].minute) == (0, 0)
+    response = s3.create_multipart_upload(Bucket=bucket, Key="a/k")
+    assert response["AbortRuleId"] == "parts" and (response["AbortDate"].hour, response["AbortDate"].minute) == (0, 0)
     assert "AbortDate" not in s3.create_multipart_upload(Bucket=bucket, Key="k")
 
 
@@ -384,8 +386,8 @@ def test_names_reserved_by_s3_are_refused(raw):
         "name--x-s3",
         "name--table-s3",
     ):
-        answer = raw("PUT", f"/{name}")
-        assert (answer.status, answer.code) == (400, "InvalidBucketName"), name
+        response = raw("PUT", f"/{name}")
+        assert (response.status, response.code) == (400, "InvalidBucketName"), name
 
 
 def test_logging_needs_an_existing_target_bucket(s3, bob, bucket):
@@ -406,8 +408,8 @@ def test_logging_needs_an_existing_target_bucket(s3, bob, bucket):
 
 @pytest.mark.parametrize("kind", ["metrics", "analytics", "inventory", "intelligent-tiering"])
 def test_deleting_a_missing_configuration(raw, bucket, kind):
-    answer = raw("DELETE", f"/{bucket}?{kind}&id=x")
-    assert (answer.status, answer.code) == (404, "NoSuchConfiguration")
+    response = raw("DELETE", f"/{bucket}?{kind}&id=x")
+    assert (response.status, response.code) == (404, "NoSuchConfiguration")
 
 
 def test_a_bucket_with_an_unfinished_upload_is_deleted(s3, bucket):

@@ -46,8 +46,8 @@ def base64_of(algorithm):
 def test_a_checksum_in_a_trailer_is_verified(s3, bucket, algorithm):
     import io
 
-    answer = s3.put_object(Bucket=bucket, Key="k", Body=io.BytesIO(b"123456789"), ChecksumAlgorithm=algorithm)
-    assert answer[f"Checksum{algorithm}"] == base64_of(algorithm) and answer["ChecksumType"] == "FULL_OBJECT"
+    response = s3.put_object(Bucket=bucket, Key="k", Body=io.BytesIO(b"123456789"), ChecksumAlgorithm=algorithm)
+    assert response[f"Checksum{algorithm}"] == base64_of(algorithm) and response["ChecksumType"] == "FULL_OBJECT"
     got = s3.get_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
     assert (body(got), got[f"Checksum{algorithm}"], got["ChecksumType"]) == (
         b"123456789",
@@ -62,8 +62,10 @@ def test_a_checksum_in_a_trailer_is_verified(s3, bucket, algorithm):
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_a_checksum_in_a_header_is_verified(s3, bucket, algorithm):
-    answer = s3.put_object(Bucket=bucket, Key="k", Body=b"123456789", **{f"Checksum{algorithm}": base64_of(algorithm)})
-    assert answer[f"Checksum{algorithm}"] == base64_of(algorithm)
+    response = s3.put_object(
+        Bucket=bucket, Key="k", Body=b"123456789", **{f"Checksum{algorithm}": base64_of(algorithm)}
+    )
+    assert response[f"Checksum{algorithm}"] == base64_of(algorithm)
     assert f"x-amz-checksum-{algorithm.lower()}" not in headers(s3.head_object(Bucket=bucket, Key="k"))
 
 
@@ -79,8 +81,8 @@ def test_a_wrong_checksum_header_is_refused(s3, bucket, algorithm):
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 @pytest.mark.parametrize("value", ["bad", "!!!!", "AAAA"])
 def test_an_unknown_checksum_header_is_refused(raw, bucket, algorithm, value):
-    answer = raw("PUT", f"/{bucket}/k", {f"x-amz-checksum-{algorithm.lower()}": value}, b"123456789")
-    assert (answer.status, answer.code) == (400, "InvalidRequest")
+    response = raw("PUT", f"/{bucket}/k", {f"x-amz-checksum-{algorithm.lower()}": value}, b"123456789")
+    assert (response.status, response.code) == (400, "InvalidRequest")
 
 
 def trailer(data, name, value):
@@ -122,8 +124,8 @@ def test_other_content_encodings_of_a_stream_are_kept(raw, s3, bucket, encoding,
 
 
 def test_a_wrong_trailer_is_refused(raw, s3, bucket):
-    answer = streamed(raw, bucket, trailer(b"123456789", "x-amz-checksum-crc32", "AAAAAA=="))
-    assert (answer.status, answer.code) == (400, "BadDigest")
+    response = streamed(raw, bucket, trailer(b"123456789", "x-amz-checksum-crc32", "AAAAAA=="))
+    assert (response.status, response.code) == (400, "BadDigest")
     with refused(404):
         s3.head_object(Bucket=bucket, Key="k")
 
@@ -147,14 +149,14 @@ def test_a_malformed_stream_is_refused(raw, s3, bucket, document, length):
 def test_a_stream_without_its_decoded_length_is_refused(raw, bucket):
     document = trailer(b"123456789", "x-amz-checksum-crc32", base64_of("CRC32"))
     named = {"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "x-amz-trailer": "x-amz-checksum-crc32"}
-    answer = raw("PUT", f"/{bucket}/k", named, document)
-    assert (answer.status, answer.code) == (411, "MissingContentLength")
+    response = raw("PUT", f"/{bucket}/k", named, document)
+    assert (response.status, response.code) == (411, "MissingContentLength")
 
 
 def test_two_checksums_are_refused(raw, bucket):
     named = {f"x-amz-checksum-{name.lower()}": base64_of(name) for name in ("CRC32", "SHA1")}
-    answer = raw("PUT", f"/{bucket}/k", named, b"123456789")
-    assert (answer.status, answer.code) == (400, "InvalidRequest")
+    response = raw("PUT", f"/{bucket}/k", named, b"123456789")
+    assert (response.status, response.code) == (400, "InvalidRequest")
 
 
 def test_objects_without_a_checksum_get_a_default_one(clients, bucket):
@@ -162,8 +164,8 @@ def test_objects_without_a_checksum_get_a_default_one(clients, bucket):
     put = plain.put_object(Bucket=bucket, Key="k", Body=b"123456789")
     assert body(plain.get_object(Bucket=bucket, Key="k")) == b"123456789"
     head = plain.head_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
-    for answer in (put, head):
-        assert (answer["ChecksumCRC64NVME"], answer["ChecksumType"]) == (base64_of("CRC64NVME"), "FULL_OBJECT")
+    for response in (put, head):
+        assert (response["ChecksumCRC64NVME"], response["ChecksumType"]) == (base64_of("CRC64NVME"), "FULL_OBJECT")
     assert plain.list_objects_v2(Bucket=bucket)["Contents"][0]["ChecksumAlgorithm"] == ["CRC64NVME"]
     copied = plain.copy_object(Bucket=bucket, Key="copy", CopySource={"Bucket": bucket, "Key": "k"})["CopyObjectResult"]
     assert copied["ChecksumCRC64NVME"] == base64_of("CRC64NVME")
@@ -185,7 +187,7 @@ def test_parts_get_the_checksum_of_their_upload(clients, bucket):
 
 
 @pytest.mark.parametrize("algorithm", DIGESTS)
-def test_parts_with_content_md5(s3, bucket, algorithm):
+def test_parts_have_a_composite_checksum(s3, bucket, algorithm):
     digest, name = DIGESTS[algorithm], f"Checksum{algorithm}"
     encoded = lambda data: base64.b64encode(digest(data)).decode()
     made = s3.create_multipart_upload(Bucket=bucket, Key="k", ChecksumAlgorithm=algorithm)
@@ -232,15 +234,15 @@ def test_a_part_must_have_the_checksum_that_its_upload_requests(clients, bucket)
 )
 def test_a_missing_trailer_is_refused(raw, bucket, said, more):
     more = {name: base64_of(algorithm) for name, algorithm in more.items()}
-    answer = raw("PUT", f"/{bucket}/k", {"x-amz-sdk-checksum-algorithm": said, **more}, b"123456789")
-    assert (answer.status, answer.code) == (400, "InvalidRequest")
+    response = raw("PUT", f"/{bucket}/k", {"x-amz-sdk-checksum-algorithm": said, **more}, b"123456789")
+    assert (response.status, response.code) == (400, "InvalidRequest")
 
 
 def test_delete_objects_requires_a_digest(raw, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k")
     document = b"<Delete><Object><Key>k</Key></Object></Delete>"
-    answer = raw("POST", f"/{bucket}?delete", body=document)
-    assert (answer.status, answer.code) == (400, "InvalidRequest")
+    response = raw("POST", f"/{bucket}?delete", body=document)
+    assert (response.status, response.code) == (400, "InvalidRequest")
     digest = base64.b64encode(hashlib.md5(document).digest()).decode()
     assert raw("POST", f"/{bucket}?delete", {"Content-MD5": digest}, document).status == 200
     with refused(404):
@@ -258,38 +260,38 @@ class TestContentMd5:
 
     @pytest.mark.parametrize("value", ["", "YWJyYWNhZGFicmE=", "not base64", "\x07"])
     def test_a_malformed_md5_is_refused(self, raw, bucket, value):
-        answer = raw("PUT", f"/{bucket}/k", {"Content-MD5": value}, b"bar")
-        assert (answer.status, answer.code) == (400, "InvalidDigest")
+        response = raw("PUT", f"/{bucket}/k", {"Content-MD5": value}, b"bar")
+        assert (response.status, response.code) == (400, "InvalidDigest")
 
 
 class TestPayloadHash:
     def test_a_wrong_hash_is_refused(self, raw, s3, bucket):
-        answer = raw("PUT", f"/{bucket}/k", {"x-amz-content-sha256": hashlib.sha256(b"other").hexdigest()}, b"bar")
-        assert answer.code in ("XAmzContentSHA256Mismatch",) and answer.status == 400
+        response = raw("PUT", f"/{bucket}/k", {"x-amz-content-sha256": hashlib.sha256(b"other").hexdigest()}, b"bar")
+        assert response.code in ("XAmzContentSHA256Mismatch",) and response.status == 400
         with refused(404):
             s3.head_object(Bucket=bucket, Key="k")
 
     @pytest.mark.parametrize("path", ["", "?acl", "?tagging", "/k", "/k?tagging"])
     def test_the_hash_of_a_missing_body_is_compared(self, raw, bucket, path):
-        answer = raw("PUT", f"/{bucket}{path}", {"x-amz-content-sha256": hashlib.sha256(b"other").hexdigest()})
-        assert (answer.status, answer.code) == (400, "XAmzContentSHA256Mismatch")
+        response = raw("PUT", f"/{bucket}{path}", {"x-amz-content-sha256": hashlib.sha256(b"other").hexdigest()})
+        assert (response.status, response.code) == (400, "XAmzContentSHA256Mismatch")
 
     @pytest.mark.parametrize(
         "kind", ["STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "STREAMING-X"]
     )
     @pytest.mark.parametrize("path", ["", "?acl", "?tagging", "/k?tagging"])
     def test_documents_in_signed_chunks_are_refused(self, raw, bucket, path, kind):
-        answer = raw(
+        response = raw(
             "PUT",
             f"/{bucket}{path}",
             {"x-amz-content-sha256": kind, "x-amz-decoded-content-length": "3"},
             b"3\r\nabc\r\n0\r\n\r\n",
         )
-        assert answer.status in (400, 403) and answer.code in ("InvalidArgument", "InvalidRequest"), answer.body
+        assert response.status in (400, 403) and response.code in ("InvalidArgument", "InvalidRequest"), response.body
 
     def test_a_malformed_hash_is_refused(self, raw, bucket):
-        answer = raw("PUT", f"/{bucket}/k", {"x-amz-content-sha256": "nonsense"}, b"bar")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("PUT", f"/{bucket}/k", {"x-amz-content-sha256": "nonsense"}, b"bar")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     @pytest.mark.parametrize("method", ["GET", "HEAD", "DELETE"])
     def test_the_hash_of_a_request_without_a_body_is_compared(self, raw, s3, bucket, method):

@@ -107,10 +107,13 @@ def test_a_version_is_compared_in_query_and_document(s3, bob, versioned):
     )
     with refused(403, "AccessDenied"):
         bob.copy_object(Bucket=versioned, Key="copy", CopySource={"Bucket": versioned, "Key": "k", "VersionId": kept})
-    answer = bob.delete_objects(
+    response = bob.delete_objects(
         Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": version} for version in (kept, other)]}
     )
-    assert ([error["VersionId"] for error in answer["Errors"]], [gone["VersionId"] for gone in answer["Deleted"]]) == (
+    assert (
+        [error["VersionId"] for error in response["Errors"]],
+        [gone["VersionId"] for gone in response["Deleted"]],
+    ) == (
         [kept],
         [other],
     )

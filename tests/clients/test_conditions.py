@@ -72,15 +72,15 @@ def test_etags_without_quotes_are_accepted(s3, bucket, etag):
 
 
 def test_a_failed_condition_is_named(raw, bucket, etag):
-    answer = raw("GET", f"/{bucket}/k", {"If-Match": OTHER})
-    assert (answer.status, answer.code, answer.text("Condition")) == (412, "PreconditionFailed", "If-Match")
-    answer = raw("GET", f"/{bucket}/k", {"If-Unmodified-Since": "Sat, 01 Jan 2000 00:00:00 GMT"})
-    assert (answer.status, answer.text("Condition")) == (412, "If-Unmodified-Since")
+    response = raw("GET", f"/{bucket}/k", {"If-Match": OTHER})
+    assert (response.status, response.code, response.text("Condition")) == (412, "PreconditionFailed", "If-Match")
+    response = raw("GET", f"/{bucket}/k", {"If-Unmodified-Since": "Sat, 01 Jan 2000 00:00:00 GMT"})
+    assert (response.status, response.text("Condition")) == (412, "If-Unmodified-Since")
 
 
 def test_a_304_has_no_body(raw, bucket, etag):
-    answer = raw("GET", f"/{bucket}/k", {"If-None-Match": etag})
-    assert (answer.status, answer.body, answer.headers["etag"]) == (304, b"", etag)
+    response = raw("GET", f"/{bucket}/k", {"If-None-Match": etag})
+    assert (response.status, response.body, response.headers["etag"]) == (304, b"", etag)
 
 
 def test_conditional_reads_of_a_missing_object(s3, bucket):
@@ -129,8 +129,8 @@ class TestPut:
         target, sent = urllib.parse.urlsplit(url), {"If-Match": condition, "Content-Length": str(2 * MIB)}
         connection = http.client.HTTPConnection(target.hostname, target.port, timeout=60)
         connection.request("PUT", f"{target.path}?{target.query}", pieces(), sent)
-        answer = connection.getresponse()
-        assert answer.status == 404 and b"<Code>NoSuchKey</Code>" in answer.read()
+        response = connection.getresponse()
+        assert response.status == 404 and b"<Code>NoSuchKey</Code>" in response.read()
         connection.close()
 
     def test_if_none_match_accepts_only_a_star(self, s3, bucket):
@@ -161,10 +161,10 @@ class TestDelete:
     def test_a_conditional_delete_of_a_missing_object_fails(self, s3, bucket, condition):
         with refused(404, "NoSuchKey"):
             s3.delete_object(Bucket=bucket, Key="none", IfMatch=condition)
-        answer = s3.delete_objects(
+        response = s3.delete_objects(
             Bucket=bucket, Delete={"Objects": [{"Key": "none", "ETag": condition}, {"Key": "other"}]}
         )
-        assert ([error["Code"] for error in answer["Errors"]], [gone["Key"] for gone in answer["Deleted"]]) == (
+        assert ([error["Code"] for error in response["Errors"]], [gone["Key"] for gone in response["Deleted"]]) == (
             ["NoSuchKey"],
             ["other"],
         )

@@ -20,10 +20,10 @@ def source(s3, bucket):
 
 
 def test_copy_within_a_bucket(s3, bucket, source):
-    answer = s3.copy_object(Bucket=bucket, Key="copy", CopySource=source)
+    response = s3.copy_object(Bucket=bucket, Key="copy", CopySource=source)
     assert (
-        answer["CopyObjectResult"]["ETag"] == s3.head_object(**source)["ETag"]
-        and "LastModified" in answer["CopyObjectResult"]
+        response["CopyObjectResult"]["ETag"] == s3.head_object(**source)["ETag"]
+        and "LastModified" in response["CopyObjectResult"]
     )
     got = s3.get_object(Bucket=bucket, Key="copy")
     assert (body(got), got["Metadata"], got["ContentType"], got["CacheControl"], got["TagCount"]) == (
@@ -89,8 +89,8 @@ def test_a_copy_replaces_tags(s3, bucket, source):
 
 @pytest.mark.parametrize("name", ["x-amz-metadata-directive", "x-amz-tagging-directive"])
 def test_an_unknown_directive_is_refused(raw, bucket, source, name):
-    answer = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": f"/{bucket}/k", name: "MAYBE"})
-    assert (answer.status, answer.code) == (400, "InvalidArgument")
+    response = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": f"/{bucket}/k", name: "MAYBE"})
+    assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 def test_a_copy_onto_itself_applies_the_buckets_encryption(s3, bucket, source):
@@ -112,10 +112,10 @@ def test_a_copy_onto_itself_must_change_something(s3, bucket, source):
 def test_versions_are_copied(s3, versioned):
     first = s3.put_object(Bucket=versioned, Key="k", Body=b"1")["VersionId"]
     second = s3.put_object(Bucket=versioned, Key="k", Body=b"2")["VersionId"]
-    answer = s3.copy_object(
+    response = s3.copy_object(
         Bucket=versioned, Key="copy", CopySource={"Bucket": versioned, "Key": "k", "VersionId": first}
     )
-    assert answer["CopySourceVersionId"] == first and answer["VersionId"]
+    assert response["CopySourceVersionId"] == first and response["VersionId"]
     assert body(s3.get_object(Bucket=versioned, Key="copy")) == b"1"
     assert s3.copy_object(Bucket=versioned, Key="copy", CopySource=f"{versioned}/k")["CopySourceVersionId"] == second
     # Copying an old version over the current one restores it.
@@ -146,8 +146,8 @@ def test_the_source_may_begin_with_a_slash(raw, bucket, source, leading):
 
 @pytest.mark.parametrize("value", ["nothing", "", "/", "bucket/"])
 def test_an_invalid_source_is_refused(raw, bucket, value):
-    answer = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": value})
-    assert answer.status in (400, 404), answer.body
+    response = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": value})
+    assert response.status in (400, 404), response.body
 
 
 def test_a_missing_source_is_reported(s3, bucket):
@@ -170,13 +170,13 @@ def test_an_object_of_another_account_is_not_copied(s3, bob, bucket, source):
         bob.copy_object(Bucket=bucket, Key="copy", CopySource={"Bucket": own, "Key": "copy"})
 
 
-def test_acls_are_not_copied(s3, nobody, bucket, source):
+def test_acls_are_not_copied(s3, anonymous, bucket, source):
     s3.put_object_acl(**source, ACL="public-read")
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=source)
     with refused(403, "AccessDenied"):
-        nobody.get_object(Bucket=bucket, Key="copy")
+        anonymous.get_object(Bucket=bucket, Key="copy")
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=source, ACL="public-read")
-    assert body(nobody.get_object(Bucket=bucket, Key="copy")) == b"bytes"
+    assert body(anonymous.get_object(Bucket=bucket, Key="copy")) == b"bytes"
 
 
 def test_a_copy_has_the_requested_checksum(s3, bucket):

@@ -40,16 +40,17 @@ def test_rules_are_returned_and_deleted(s3, cors):
 
 
 def test_an_allowed_preflight(raw, cors):
-    answer = preflight(raw, cors, headers="Content-Type, x-amz-meta-a")
-    assert answer.status == 200
-    assert answer.headers["access-control-allow-origin"] == "https://a.example.com"
-    assert answer.headers["access-control-allow-methods"] == "GET, PUT"
-    assert answer.headers["access-control-allow-headers"].lower() == "content-type, x-amz-meta-a"
+    response = preflight(raw, cors, headers="Content-Type, x-amz-meta-a")
+    assert response.status == 200
+    assert response.headers["access-control-allow-origin"] == "https://a.example.com"
+    assert response.headers["access-control-allow-methods"] == "GET, PUT"
+    assert response.headers["access-control-allow-headers"].lower() == "content-type, x-amz-meta-a"
     assert (
-        answer.headers["access-control-max-age"] == "300" and answer.headers["access-control-expose-headers"] == "ETag"
+        response.headers["access-control-max-age"] == "300"
+        and response.headers["access-control-expose-headers"] == "ETag"
     )
-    assert answer.headers["access-control-allow-credentials"] == "true"
-    assert "origin" in answer.headers["vary"].lower()
+    assert response.headers["access-control-allow-credentials"] == "true"
+    assert "origin" in response.headers["vary"].lower()
 
 
 @pytest.mark.parametrize(
@@ -62,37 +63,37 @@ def test_an_allowed_preflight(raw, cors):
     ],
 )
 def test_a_preflight_without_a_matching_rule_is_refused(raw, cors, origin, method, headers):
-    answer = preflight(raw, cors, origin, method, headers)
-    assert (answer.status, answer.code) == (403, "AccessForbidden")
-    assert "access-control-allow-origin" not in answer.headers
+    response = preflight(raw, cors, origin, method, headers)
+    assert (response.status, response.code) == (403, "AccessForbidden")
+    assert "access-control-allow-origin" not in response.headers
 
 
 def test_a_preflight_without_rules_is_refused(raw, bucket):
-    answer = preflight(raw, bucket)
-    assert (answer.status, answer.code) == (403, "AccessForbidden")
+    response = preflight(raw, bucket)
+    assert (response.status, response.code) == (403, "AccessForbidden")
 
 
 def test_a_preflight_without_its_headers_is_refused(raw, cors):
-    answer = raw("OPTIONS", f"/{cors}/k", user=None)
-    assert (answer.status, answer.code) == (400, "BadRequest")
-    answer = raw("OPTIONS", f"/{cors}/k", {"Origin": "https://a.example.com"}, user=None)
-    assert answer.status in (400, 403)
+    response = raw("OPTIONS", f"/{cors}/k", user=None)
+    assert (response.status, response.code) == (400, "BadRequest")
+    response = raw("OPTIONS", f"/{cors}/k", {"Origin": "https://a.example.com"}, user=None)
+    assert response.status in (400, 403)
 
 
 def test_a_cross_origin_request_gets_its_headers(raw, cors):
-    answer = raw("GET", f"/{cors}/k", {"Origin": "https://a.example.com"}, user=None)
-    assert answer.status == 200 and answer.headers["access-control-allow-origin"] == "https://a.example.com"
-    assert answer.headers["access-control-expose-headers"] == "ETag"
-    answer = raw("GET", f"/{cors}/k", {"Origin": "http://anywhere"}, user=None)
+    response = raw("GET", f"/{cors}/k", {"Origin": "https://a.example.com"}, user=None)
+    assert response.status == 200 and response.headers["access-control-allow-origin"] == "https://a.example.com"
+    assert response.headers["access-control-expose-headers"] == "ETag"
+    response = raw("GET", f"/{cors}/k", {"Origin": "http://anywhere"}, user=None)
     assert (
-        answer.headers["access-control-allow-origin"] == "*"
-        and "access-control-allow-credentials" not in answer.headers
+        response.headers["access-control-allow-origin"] == "*"
+        and "access-control-allow-credentials" not in response.headers
     )
 
 
 def test_an_error_has_the_cross_origin_headers_too(raw, cors):
-    answer = raw("GET", f"/{cors}/closed", {"Origin": "https://a.example.com"}, user=None)
-    assert answer.status == 403 and answer.headers["access-control-allow-origin"] == "https://a.example.com"
+    response = raw("GET", f"/{cors}/closed", {"Origin": "https://a.example.com"}, user=None)
+    assert response.status == 403 and response.headers["access-control-allow-origin"] == "https://a.example.com"
 
 
 def test_a_request_without_an_origin_gets_no_headers(raw, cors):

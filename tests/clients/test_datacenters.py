@@ -71,12 +71,12 @@ def test_versions(cluster, s3, far, versioned):
     marker = far.delete_object(Bucket=versioned, Key="k")["VersionId"]
     cluster.settle()
     for client in (s3, far):
-        answer = client.list_object_versions(Bucket=versioned)
-        assert [(entry["VersionId"], entry["IsLatest"]) for entry in answer["Versions"]] == [
+        response = client.list_object_versions(Bucket=versioned)
+        assert [(entry["VersionId"], entry["IsLatest"]) for entry in response["Versions"]] == [
             (second, False),
             (first, False),
         ]
-        assert [(entry["VersionId"], entry["IsLatest"]) for entry in answer["DeleteMarkers"]] == [(marker, True)]
+        assert [(entry["VersionId"], entry["IsLatest"]) for entry in response["DeleteMarkers"]] == [(marker, True)]
         assert body(client.get_object(Bucket=versioned, Key="k", VersionId=first)) == b"1"
     s3.delete_object(Bucket=versioned, Key="k", VersionId=marker)
     cluster.settle()
@@ -136,11 +136,11 @@ def test_policies_lists_and_blocks(cluster, clients, s3, bucket):
     }
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(document))
     cluster.settle()
-    bob, nobody = clients("bob", "dc-b"), clients(None, "dc-c")
+    bob, anonymous = clients("bob", "dc-b"), clients(None, "dc-c")
     assert body(bob.get_object(Bucket=bucket, Key="k")) == b"x"
     with refused(403, "AccessDenied"):
         bob.put_object(Bucket=bucket, Key="k")
-    assert body(nobody.get_object(Bucket=bucket, Key="listed")) == b"x"
+    assert body(anonymous.get_object(Bucket=bucket, Key="listed")) == b"x"
     block = {
         "BlockPublicAcls": False,
         "IgnorePublicAcls": True,
@@ -150,7 +150,7 @@ def test_policies_lists_and_blocks(cluster, clients, s3, bucket):
     clients("ann", "dc-b").put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=block)
     cluster.settle()
     with refused(403, "AccessDenied"):
-        nobody.get_object(Bucket=bucket, Key="listed")
+        anonymous.get_object(Bucket=bucket, Key="listed")
 
 
 def test_configurations(cluster, s3, far, bucket):
@@ -283,7 +283,7 @@ def test_a_bucket_with_a_home(cluster, s3, far, farther, bucket):
 def test_files(cluster, s3, far, bucket):
     admin = botocore.credentials.Credentials(*cluster.admin)
 
-    def ask(datacenter, method, path, data=b"", wanted=200):
+    def send(datacenter, method, path, data=b"", wanted=200):
         endpoint = urllib.parse.urlsplit(cluster.datacenters[datacenter]["rest"])
         url = f"{endpoint.scheme}://{endpoint.netloc}/buckets/{bucket}/{path}"
         request = botocore.awsrequest.AWSRequest(method, url, data=data)
@@ -293,24 +293,24 @@ def test_files(cluster, s3, far, bucket):
             connection.request(
                 method, url.removeprefix(f"{endpoint.scheme}://{endpoint.netloc}"), data, dict(request.headers)
             )
-            answer = connection.getresponse()
-            text = answer.read()
-            assert answer.status == wanted, (method, path, answer.status, text)
+            response = connection.getresponse()
+            text = response.read()
+            assert response.status == wanted, (method, path, response.status, text)
             return text
 
-    ask("dc-a", "PUT", "d/one", b"first", wanted=201)
+    send("dc-a", "PUT", "d/one", b"first", wanted=201)
     cluster.settle()
-    assert ask("dc-b", "GET", "d/one") == b"first" == body(far.get_object(Bucket=bucket, Key="d/one"))
-    ask("dc-b", "PUT", "d/one?op=append", b" second", wanted=201)
-    ask("dc-b", "PUT", "d/two", b"2", wanted=201)
+    assert send("dc-b", "GET", "d/one") == b"first" == body(far.get_object(Bucket=bucket, Key="d/one"))
+    send("dc-b", "PUT", "d/one?op=append", b" second", wanted=201)
+    send("dc-b", "PUT", "d/two", b"2", wanted=201)
     cluster.settle()
-    assert ask("dc-c", "GET", "d/one") == b"first second"
-    names = [entry["FullPath"] for entry in json.loads(ask("dc-c", "GET", "d/"))["Entries"]]
+    assert send("dc-c", "GET", "d/one") == b"first second"
+    names = [entry["FullPath"] for entry in json.loads(send("dc-c", "GET", "d/"))["Entries"]]
     assert names == [f"/buckets/{bucket}/d/one", f"/buckets/{bucket}/d/two"]
-    ask("dc-c", "PUT", "e/?mv.from=" + urllib.parse.quote(f"/buckets/{bucket}/d/", safe=""), wanted=201)
+    send("dc-c", "PUT", "e/?mv.from=" + urllib.parse.quote(f"/buckets/{bucket}/d/", safe=""), wanted=201)
     cluster.settle()
-    ask("dc-a", "GET", "d/", wanted=404)
-    assert ask("dc-a", "GET", "e/two") == b"2" == body(s3.get_object(Bucket=bucket, Key="e/two"))
-    ask("dc-a", "DELETE", "e/?recursive=true", wanted=204)
+    send("dc-a", "GET", "d/", wanted=404)
+    assert send("dc-a", "GET", "e/two") == b"2" == body(s3.get_object(Bucket=bucket, Key="e/two"))
+    send("dc-a", "DELETE", "e/?recursive=true", wanted=204)
     cluster.settle()
-    ask("dc-b", "GET", "e/one", wanted=404)
+    send("dc-b", "GET", "e/one", wanted=404)

@@ -75,14 +75,14 @@ class TestOwnKeys:
             "key-MD5": base64.b64encode(hashlib.md5(KEY).digest()).decode(),
             **(change or {}),
         }
-        answer = raw(
+        response = raw(
             "PUT", f"/{bucket}/k", {prefix + name: value for name, value in given.items() if name != drop}, b"x"
         )
-        assert answer.status == 400 and answer.code in (
+        assert response.status == 400 and response.code in (
             "InvalidArgument",
             "InvalidRequest",
             "InvalidEncryptionAlgorithmError",
-        ), answer.body
+        ), response.body
         with refused(404):
             s3.head_object(Bucket=bucket, Key="k")
 
@@ -103,8 +103,8 @@ class TestOwnKeys:
     def test_parts_refuse_headers_of_server_keys(self, raw, s3, bucket):
         upload = s3.create_multipart_upload(Bucket=bucket, Key="k", ServerSideEncryption="AES256")["UploadId"]
         path = f"/{bucket}/k?partNumber=1&uploadId={upload}"
-        answer = raw("PUT", path, {"x-amz-server-side-encryption": "AES256"}, b"x")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("PUT", path, {"x-amz-server-side-encryption": "AES256"}, b"x")
+        assert (response.status, response.code) == (400, "InvalidArgument")
         assert raw("PUT", path, {}, b"x").headers["x-amz-server-side-encryption"] == "AES256"
 
     def test_copies_decrypt_and_encrypt(self, s3, bucket):
@@ -124,34 +124,34 @@ class TestOwnKeys:
 
 class TestServerKeys:
     @pytest.mark.parametrize(
-        "asked",
+        "options",
         [
             {"ServerSideEncryption": "AES256"},
             {"ServerSideEncryption": "aws:kms"},
             {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "some-key"},
         ],
     )
-    def test_requested_encryption_is_applied_and_returned(self, cluster, clients, s3, bucket, asked):
-        put = s3.put_object(Bucket=bucket, Key="k", Body=b"bytes", **asked)
-        assert put["ServerSideEncryption"] == asked["ServerSideEncryption"]
+    def test_requested_encryption_is_applied_and_returned(self, cluster, clients, s3, bucket, options):
+        put = s3.put_object(Bucket=bucket, Key="k", Body=b"bytes", **options)
+        assert put["ServerSideEncryption"] == options["ServerSideEncryption"]
         cluster.settle()
         for client in (s3, clients("ann", "dc-b")):
             got = client.get_object(Bucket=bucket, Key="k")
-            assert body(got) == b"bytes" and got["ServerSideEncryption"] == asked["ServerSideEncryption"]
-        assert ("SSEKMSKeyId" in got) == (asked["ServerSideEncryption"] == "aws:kms")
+            assert body(got) == b"bytes" and got["ServerSideEncryption"] == options["ServerSideEncryption"]
+        assert ("SSEKMSKeyId" in got) == (options["ServerSideEncryption"] == "aws:kms")
 
     def test_an_unknown_algorithm_is_refused(self, raw, bucket):
-        answer = raw("PUT", f"/{bucket}/k", {"x-amz-server-side-encryption": "rot13"}, b"x")
-        assert (answer.status, answer.code) == (400, "InvalidArgument"), answer.body
+        response = raw("PUT", f"/{bucket}/k", {"x-amz-server-side-encryption": "rot13"}, b"x")
+        assert (response.status, response.code) == (400, "InvalidArgument"), response.body
 
     def test_a_key_id_requires_kms(self, raw, bucket):
-        answer = raw(
+        response = raw(
             "PUT",
             f"/{bucket}/k",
             {"x-amz-server-side-encryption": "AES256", "x-amz-server-side-encryption-aws-kms-key-id": "a"},
             b"x",
         )
-        assert answer.status == 400
+        assert response.status == 400
 
     def test_own_and_server_keys_exclude_each_other(self, s3, bucket):
         with pytest.raises(s3.exceptions.ClientError) as caught:

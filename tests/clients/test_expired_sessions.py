@@ -50,8 +50,8 @@ class Node:
 
     def is_ready(self):
         try:
-            with urllib.request.urlopen(self.ready["datacenters"][0]["rest"] + "/readyz", timeout=5) as answer:
-                return answer.status == 200
+            with urllib.request.urlopen(self.ready["datacenters"][0]["rest"] + "/readyz", timeout=5) as response:
+                return response.status == 200
         except OSError:
             return False
 

@@ -38,9 +38,9 @@ class Form:
         )
 
 
-def code(answer):
-    text = answer.text
-    return (answer.status_code, text.split("<Code>")[1].split("</Code>")[0] if "<Code>" in text else None)
+def code(response):
+    text = response.text
+    return (response.status_code, text.split("<Code>")[1].split("</Code>")[0] if "<Code>" in text else None)
 
 
 @pytest.fixture
@@ -49,10 +49,10 @@ def form(s3, bucket):
 
 
 def test_a_file_is_stored(s3, bucket, form):
-    answer = form()
-    assert (answer.status_code, answer.content) == (204, b"")
-    assert answer.headers["ETag"] == f'"{hashlib.md5(b"bytes").hexdigest()}"'
-    assert answer.headers["Location"].endswith(f"/{bucket}/k")
+    response = form()
+    assert (response.status_code, response.content) == (204, b"")
+    assert response.headers["ETag"] == f'"{hashlib.md5(b"bytes").hexdigest()}"'
+    assert response.headers["Location"].endswith(f"/{bucket}/k")
     assert body(s3.get_object(Bucket=bucket, Key="k")) == b"bytes"
 
 
@@ -102,21 +102,21 @@ def test_the_key_can_contain_the_file_name(s3, bucket, form):
 
 @pytest.mark.parametrize("wanted, status", [("200", 200), ("201", 201), ("204", 204), ("404", 204), ("", 204)])
 def test_the_form_selects_the_status(form, bucket, wanted, status):
-    answer = form(fields={"success_action_status": wanted})
-    assert answer.status_code == status
+    response = form(fields={"success_action_status": wanted})
+    assert response.status_code == status
     if status == 201:
         assert (
-            f"<Bucket>{bucket}</Bucket><Key>k</Key><ETag>" in answer.text
-            and answer.headers["Content-Type"] == "application/xml"
+            f"<Bucket>{bucket}</Bucket><Key>k</Key><ETag>" in response.text
+            and response.headers["Content-Type"] == "application/xml"
         )
     else:
-        assert answer.content == b""
+        assert response.content == b""
 
 
 def test_the_form_selects_a_redirect(form, bucket):
-    answer = form(key="a b", fields={"success_action_redirect": "http://example.com/done?x=1"})
-    assert answer.status_code == 303
-    place = urllib.parse.urlsplit(answer.headers["Location"])
+    response = form(key="a b", fields={"success_action_redirect": "http://example.com/done?x=1"})
+    assert response.status_code == 303
+    place = urllib.parse.urlsplit(response.headers["Location"])
     query = urllib.parse.parse_qs(place.query)
     assert (place.netloc, place.path) == ("example.com", "/done")
     assert (query["x"], query["bucket"], query["key"]) == (["1"], [bucket], ["a b"])
@@ -135,9 +135,9 @@ def test_fields_set_attributes_like_headers(s3, bucket, form):
         "x-amz-storage-class": "STANDARD_IA",
         "x-amz-server-side-encryption": "AES256",
     }
-    answer = form(fields=fields)
-    assert answer.status_code == 204, answer.text
-    assert answer.headers["x-amz-server-side-encryption"] == "AES256"
+    response = form(fields=fields)
+    assert response.status_code == 204, response.text
+    assert response.headers["x-amz-server-side-encryption"] == "AES256"
     head = s3.head_object(Bucket=bucket, Key="k")
     seen = [
         head[name] for name in ("ContentType", "CacheControl", "ContentDisposition", "ContentEncoding", "StorageClass")
@@ -158,8 +158,8 @@ def test_the_first_of_two_metadata_fields_is_stored_because_policies_see_that_on
 
 def test_a_checksum_is_verified(s3, bucket, form):
     right = base64.b64encode(hashlib.sha256(b"bytes").digest()).decode()
-    answer = form(fields={"x-amz-checksum-sha256": right})
-    assert (answer.status_code, answer.headers["x-amz-checksum-sha256"]) == (204, right)
+    response = form(fields={"x-amz-checksum-sha256": right})
+    assert (response.status_code, response.headers["x-amz-checksum-sha256"]) == (204, right)
     assert s3.head_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")["ChecksumSHA256"] == right
     wrong = base64.b64encode(hashlib.sha256(b"others").digest()).decode()
     assert code(form(key="other", fields={"x-amz-checksum-sha256": wrong})) == (400, "BadDigest")
@@ -168,8 +168,8 @@ def test_a_checksum_is_verified(s3, bucket, form):
 
 
 def test_a_form_creates_a_version(s3, versioned):
-    answer = Form(s3, versioned)()
-    assert answer.headers["x-amz-version-id"] == s3.head_object(Bucket=versioned, Key="k")["VersionId"]
+    response = Form(s3, versioned)()
+    assert response.headers["x-amz-version-id"] == s3.head_object(Bucket=versioned, Key="k")["VersionId"]
 
 
 @pytest.mark.parametrize(
@@ -182,13 +182,13 @@ def test_a_form_creates_a_version(s3, versioned):
     ],
 )
 def test_the_policy_limits_the_size(form, content, expected):
-    answer = form(content=content, conditions=[["content-length-range", 10, 20]])
-    assert code(answer) == expected
+    response = form(content=content, conditions=[["content-length-range", 10, 20]])
+    assert code(response) == expected
     returned = {
         9: "<ProposedSize>9</ProposedSize><MinSizeAllowed>10</MinSizeAllowed>",
         21: "<ProposedSize>21</ProposedSize><MaxSizeAllowed>20</MaxSizeAllowed>",
     }
-    assert returned.get(len(content), "") in answer.text
+    assert returned.get(len(content), "") in response.text
 
 
 def test_the_condition_starts_with(form):
@@ -304,10 +304,10 @@ def test_anonymous_forms_to_public_buckets(s3, bucket):
     url = f"{s3.meta.endpoint_url}/{bucket}"
     assert code(requests.post(url, data={"key": "k"}, files={"file": b"x"}, timeout=30)) == (403, "AccessDenied")
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
-    answer = requests.post(url, data={"key": "k"}, files={"file": ("f", b"by anybody")}, timeout=30)
-    assert answer.status_code == 204, answer.text
-    answer = requests.get(f"{url}/k", timeout=30)
-    assert answer.status_code in (200, 403)
+    response = requests.post(url, data={"key": "k"}, files={"file": ("f", b"by anybody")}, timeout=30)
+    assert response.status_code == 204, response.text
+    response = requests.get(f"{url}/k", timeout=30)
+    assert response.status_code in (200, 403)
     assert [found["Key"] for found in s3.list_objects_v2(Bucket=bucket)["Contents"]] == ["k"]
 
 
@@ -345,10 +345,10 @@ def test_a_session_signs_forms(cluster, s3, bucket):
 def test_fields_after_the_file_are_ignored(s3, bucket):
     signed = s3.generate_presigned_post(bucket, "k")
     parts = [(name, (None, value)) for name, value in signed["fields"].items()]
-    answer = requests.post(
+    response = requests.post(
         signed["url"], files=[*parts, ("file", ("f", b"x")), ("acl", (None, "public-read"))], timeout=30
     )
-    assert answer.status_code == 204, answer.text
+    assert response.status_code == 204, response.text
 
 
 @pytest.mark.parametrize(

@@ -87,8 +87,8 @@ def test_forms_with_the_bucket_in_the_host_name(virtual, bucket, s3):
     signed = virtual.generate_presigned_post(bucket, "k")
     host = urllib.parse.urlsplit(signed["url"]).netloc
     url = signed["url"].replace(host, f"127.0.0.1:{host.split(':')[1]}")
-    answer = requests.post(url, data=signed["fields"], files={"file": b"x"}, headers={"Host": host}, timeout=30)
-    assert (answer.status_code, answer.headers["Location"]) == (204, f"http://{host}/k"), answer.text
+    response = requests.post(url, data=signed["fields"], files={"file": b"x"}, headers={"Host": host}, timeout=30)
+    assert (response.status_code, response.headers["Location"]) == (204, f"http://{host}/k"), response.text
     assert status(s3.head_object(Bucket=bucket, Key="k")) == 200
 
 

@@ -639,12 +639,12 @@ def test_encrypted_objects_need_rights_to_their_key(cluster, s3, iam, user, buck
     assert body(client.get_object(Bucket=bucket, Key="kms")) == b"x"
 
 
-def test_anonymous_clients_read_no_kms_objects(s3, nobody, bucket):
+def test_anonymous_clients_read_no_kms_objects(s3, anonymous, bucket):
     for key, encryption in (("plain", {}), ("kms", {"ServerSideEncryption": "aws:kms"})):
         s3.put_object(Bucket=bucket, Key=key, Body=b"x", ACL="public-read", **encryption)
-    assert body(nobody.get_object(Bucket=bucket, Key="plain")) == b"x"
+    assert body(anonymous.get_object(Bucket=bucket, Key="plain")) == b"x"
     with refused(400, "InvalidArgument"):
-        nobody.get_object(Bucket=bucket, Key="kms")
+        anonymous.get_object(Bucket=bucket, Key="kms")
 
 
 def test_a_misspelt_action_is_refused_with_a_suggestion(s3, iam, user, bucket):
@@ -668,8 +668,8 @@ def test_expensive_policies_of_one_client_do_not_delay_others(cluster, s3, bucke
     def watch():
         last = time.monotonic()
         while not ended.is_set():
-            with urllib.request.urlopen(cluster.datacenters["dc-a"]["rest"] + "/healthz", timeout=60) as answer:
-                assert answer.status == 200
+            with urllib.request.urlopen(cluster.datacenters["dc-a"]["rest"] + "/healthz", timeout=60) as response:
+                assert response.status == 200
             now = time.monotonic()
             gaps.append(now - last)
             last = now

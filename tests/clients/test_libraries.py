@@ -141,8 +141,8 @@ class TestMinio:
         policy.add_content_length_range_condition(1, 100)
         fields = minio.presigned_post_policy(policy)
         url = f"http://{address_of(minio)}/{bucket}"
-        answer = requests.post(url, data={**fields, "key": "up/a"}, files={"file": b"x"}, timeout=30)
-        assert answer.status_code == 204, answer.text
+        response = requests.post(url, data={**fields, "key": "up/a"}, files={"file": b"x"}, timeout=30)
+        assert response.status_code == 204, response.text
 
     def test_server_side_encryption(self, minio, bucket):
         from minio.sse import SseS3

@@ -22,12 +22,12 @@ def filled(s3):
     return fill
 
 
-def keys(answer):
-    return [entry["Key"] for entry in answer.get("Contents", [])]
+def keys(response):
+    return [entry["Key"] for entry in response.get("Contents", [])]
 
 
-def prefixes(answer):
-    return [entry["Prefix"] for entry in answer.get("CommonPrefixes", [])]
+def prefixes(response):
+    return [entry["Prefix"] for entry in response.get("CommonPrefixes", [])]
 
 
 @pytest.fixture(params=["list_objects", "list_objects_v2"])
@@ -51,9 +51,12 @@ def test_times_have_a_resolution_of_seconds(raw, s3, bucket):
 
 
 def test_an_empty_bucket(listed, bucket):
-    answer = listed(Bucket=bucket)
+    response = listed(Bucket=bucket)
     assert (
-        keys(answer) == [] and answer["IsTruncated"] is False and answer["Name"] == bucket and answer["MaxKeys"] == 1000
+        keys(response) == []
+        and response["IsTruncated"] is False
+        and response["Name"] == bucket
+        and response["MaxKeys"] == 1000
     )
 
 
@@ -79,33 +82,33 @@ def test_keys_are_in_byte_order(listed, filled):
     ],
 )
 def test_prefixes_and_delimiters(listed, filled, prefix, delimiter, wanted, common):
-    answer = listed(Bucket=filled(*KEYS), Prefix=prefix, Delimiter=delimiter)
-    assert (keys(answer), prefixes(answer)) == (wanted, common)
-    assert answer.get("Prefix", "") in (prefix, "%0A") and answer.get("Delimiter", "") == delimiter
+    response = listed(Bucket=filled(*KEYS), Prefix=prefix, Delimiter=delimiter)
+    assert (keys(response), prefixes(response)) == (wanted, common)
+    assert response.get("Prefix", "") in (prefix, "%0A") and response.get("Delimiter", "") == delimiter
 
 
 @pytest.mark.parametrize("delimiter", ["%", " ", ".", "\x0a", "\x07", "ü"])
 def test_delimiters_may_be_any_text(listed, filled, delimiter):
     names = [f"b{delimiter}ar", f"b{delimiter}az", f"c{delimiter}ab", "foo"]
-    answer = listed(Bucket=filled(*names), Delimiter=delimiter)
-    assert (keys(answer), prefixes(answer)) == (["foo"], [f"b{delimiter}", f"c{delimiter}"])
+    response = listed(Bucket=filled(*names), Delimiter=delimiter)
+    assert (keys(response), prefixes(response)) == (["foo"], [f"b{delimiter}", f"c{delimiter}"])
 
 
 def test_a_delimiter_within_the_prefix_is_ignored(listed, filled):
-    answer = listed(Bucket=filled("a/b/c", "a/b/d/e"), Prefix="a/b/", Delimiter="/")
-    assert (keys(answer), prefixes(answer)) == (["a/b/c"], ["a/b/d/"])
+    response = listed(Bucket=filled("a/b/c", "a/b/d/e"), Prefix="a/b/", Delimiter="/")
+    assert (keys(response), prefixes(response)) == (["a/b/c"], ["a/b/d/"])
 
 
 def test_a_key_equal_to_the_prefix_is_listed(listed, filled):
-    answer = listed(Bucket=filled("a/", "a/b"), Prefix="a/", Delimiter="/")
-    assert (keys(answer), prefixes(answer)) == (["a/", "a/b"], [])
+    response = listed(Bucket=filled("a/", "a/b"), Prefix="a/", Delimiter="/")
+    assert (keys(response), prefixes(response)) == (["a/", "a/b"], [])
 
 
 @pytest.mark.parametrize("value", ["abc", "-1", "1.5"])
 @pytest.mark.parametrize("form", ["", "list-type=2&"])
 def test_invalid_page_sizes_are_refused(raw, filled, form, value):
-    answer = raw("GET", f"/{filled(*KEYS)}?{form}max-keys={value}")
-    assert (answer.status, answer.code) == (400, "InvalidArgument")
+    response = raw("GET", f"/{filled(*KEYS)}?{form}max-keys={value}")
+    assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 def test_an_empty_page_size_is_the_default(raw, filled):
@@ -113,13 +116,13 @@ def test_an_empty_page_size_is_the_default(raw, filled):
 
 
 def test_a_page_of_zero_keys_is_empty(listed, filled):
-    answer = listed(Bucket=filled(*KEYS), MaxKeys=0)
-    assert keys(answer) == [] and answer["IsTruncated"] is False and answer["MaxKeys"] == 0
+    response = listed(Bucket=filled(*KEYS), MaxKeys=0)
+    assert keys(response) == [] and response["IsTruncated"] is False and response["MaxKeys"] == 0
 
 
 def test_a_page_has_at_most_a_thousand_keys(listed, filled):
-    answer = listed(Bucket=filled(*KEYS), MaxKeys=2_000_000)
-    assert keys(answer) == sorted(KEYS) and answer["MaxKeys"] == 1000
+    response = listed(Bucket=filled(*KEYS), MaxKeys=2_000_000)
+    assert keys(response) == sorted(KEYS) and response["MaxKeys"] == 1000
 
 
 def test_more_than_a_thousand_keys(s3, bucket):
@@ -141,8 +144,8 @@ def test_more_than_a_thousand_keys(s3, bucket):
 class TestV1:
     def test_a_listing_starts_after_its_marker(self, s3, filled):
         name = filled(*KEYS)
-        answer = s3.list_objects(Bucket=name, Marker="boo/bar")
-        assert keys(answer) == ["boo/baz/xyzzy", "cquux/bla", "cquux/thud"] and answer["Marker"] == "boo/bar"
+        response = s3.list_objects(Bucket=name, Marker="boo/bar")
+        assert keys(response) == ["boo/baz/xyzzy", "cquux/bla", "cquux/thud"] and response["Marker"] == "boo/bar"
         assert keys(s3.list_objects(Bucket=name, Marker="b")) == sorted(KEYS)[1:]
         assert keys(s3.list_objects(Bucket=name, Marker="zzz")) == []
         assert keys(s3.list_objects(Bucket=name, Marker="")) == sorted(KEYS)
@@ -167,8 +170,8 @@ class TestV1:
         assert "NextMarker" not in third
 
     def test_a_marker_inside_a_common_prefix(self, s3, filled):
-        answer = s3.list_objects(Bucket=filled(*KEYS), Delimiter="/", Marker="boo/bar")
-        assert prefixes(answer) == ["boo/", "cquux/"] or prefixes(answer) == ["cquux/"]
+        response = s3.list_objects(Bucket=filled(*KEYS), Delimiter="/", Marker="boo/bar")
+        assert prefixes(response) == ["boo/", "cquux/"] or prefixes(response) == ["cquux/"]
 
     def test_owners_are_listed(self, s3, filled):
         entry = s3.list_objects(Bucket=filled(*KEYS))["Contents"][0]
@@ -179,19 +182,19 @@ class TestV1:
 class TestV2:
     def test_start_after(self, s3, filled):
         name = filled(*KEYS)
-        answer = s3.list_objects_v2(Bucket=name, StartAfter="boo/bar")
-        assert keys(answer) == ["boo/baz/xyzzy", "cquux/bla", "cquux/thud"] and answer["StartAfter"] == "boo/bar"
+        response = s3.list_objects_v2(Bucket=name, StartAfter="boo/bar")
+        assert keys(response) == ["boo/baz/xyzzy", "cquux/bla", "cquux/thud"] and response["StartAfter"] == "boo/bar"
         assert keys(s3.list_objects_v2(Bucket=name, StartAfter="zzz")) == []
 
     def test_pages_continue(self, s3, filled):
         name, seen, token = filled(*KEYS), [], {}
         for count in (2, 2, 1):
-            answer = s3.list_objects_v2(Bucket=name, MaxKeys=2, **token)
-            assert answer["KeyCount"] == count
+            response = s3.list_objects_v2(Bucket=name, MaxKeys=2, **token)
+            assert response["KeyCount"] == count
             if token:
-                assert answer["ContinuationToken"] == token["ContinuationToken"]
-            token = {"ContinuationToken": answer.get("NextContinuationToken")}
-            seen += keys(answer)
+                assert response["ContinuationToken"] == token["ContinuationToken"]
+            token = {"ContinuationToken": response.get("NextContinuationToken")}
+            seen += keys(response)
         assert seen == sorted(KEYS) and token["ContinuationToken"] is None
 
     def test_a_token_takes_precedence_over_start_after(self, s3, filled):
@@ -218,8 +221,8 @@ class TestV2:
 
     @pytest.mark.parametrize("token", ["%21not-base64%21", "bm9uc2Vuc2U"])
     def test_invalid_tokens_are_refused(self, raw, filled, token):
-        answer = raw("GET", f"/{filled(*KEYS)}?list-type=2&continuation-token={token}")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("GET", f"/{filled(*KEYS)}?list-type=2&continuation-token={token}")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_checksum_algorithms_are_listed(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", ChecksumAlgorithm="SHA256")
@@ -231,41 +234,41 @@ class TestEncoding:
     def test_url_encoding(self, raw, filled):
         name = filled("a b/c+d", "a b/%", "ü/\x01")
         for form in ("", "list-type=2&"):
-            answer = raw("GET", f"/{name}?{form}encoding-type=url&prefix=a%20b%2F")
-            text = answer.body.decode()
+            response = raw("GET", f"/{name}?{form}encoding-type=url&prefix=a%20b%2F")
+            text = response.body.decode()
             assert (
                 "<EncodingType>url</EncodingType>" in text
                 and "<Key>a+b/c%2Bd</Key>" in text
                 and "<Key>a+b/%25</Key>" in text
             )
             assert "<Prefix>a+b/</Prefix>" in text
-            answer = raw("GET", f"/{name}?{form}encoding-type=url&delimiter=%2F")
-            assert "<Prefix>%C3%BC/</Prefix>" in answer.body.decode()
+            response = raw("GET", f"/{name}?{form}encoding-type=url&delimiter=%2F")
+            assert "<Prefix>%C3%BC/</Prefix>" in response.body.decode()
 
     @pytest.mark.parametrize("form", ["", "list-type=2&", "versions&", "uploads&"])
     def test_an_unknown_encoding_is_refused(self, raw, filled, form):
-        answer = raw("GET", f"/{filled(*KEYS)}?{form}encoding-type=base64")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("GET", f"/{filled(*KEYS)}?{form}encoding-type=base64")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_control_characters_are_written_as_references(self, raw, filled):
-        answer = raw("GET", f"/{filled('plain', 'tab' + chr(9), 'nl' + chr(10))}")
-        assert answer.status == 200 and keys_of(answer) == ["nl\n", "plain", "tab\t"]
+        response = raw("GET", f"/{filled('plain', 'tab' + chr(9), 'nl' + chr(10))}")
+        assert response.status == 200 and keys_of(response) == ["nl\n", "plain", "tab\t"]
 
 
-def keys_of(answer):
+def keys_of(response):
     import xml.etree.ElementTree as ElementTree
 
-    return [element.text for element in ElementTree.fromstring(answer.body).iter() if element.tag.endswith("}Key")]
+    return [element.text for element in ElementTree.fromstring(response.body).iter() if element.tag.endswith("}Key")]
 
 
 class TestAnonymous:
     @pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2", "list_object_versions"])
-    def test_a_private_bucket_is_not_listed(self, nobody, bucket, operation):
+    def test_a_private_bucket_is_not_listed(self, anonymous, bucket, operation):
         with refused(403, "AccessDenied"):
-            getattr(nobody, operation)(Bucket=bucket)
+            getattr(anonymous, operation)(Bucket=bucket)
 
     @pytest.mark.parametrize("operation", ["list_objects", "list_objects_v2"])
-    def test_a_public_bucket_is_listed(self, s3, nobody, bucket, operation):
+    def test_a_public_bucket_is_listed(self, s3, anonymous, bucket, operation):
         s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
         s3.put_object(Bucket=bucket, Key="k")
-        assert keys(getattr(nobody, operation)(Bucket=bucket)) == ["k"]
+        assert keys(getattr(anonymous, operation)(Bucket=bucket)) == ["k"]

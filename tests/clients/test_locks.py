@@ -170,15 +170,15 @@ class TestRetention:
     def test_delete_objects_respects_retention(self, s3, locked):
         kept = put(s3, locked, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1))
         free = put(s3, locked)
-        answer = s3.delete_objects(
+        response = s3.delete_objects(
             Bucket=locked, Delete={"Objects": [{"Key": "k", "VersionId": version} for version in (kept, free)]}
         )
-        assert [entry["VersionId"] for entry in answer["Deleted"]] == [free]
-        assert [(entry["VersionId"], entry["Code"]) for entry in answer["Errors"]] == [(kept, "AccessDenied")]
-        answer = s3.delete_objects(
+        assert [entry["VersionId"] for entry in response["Deleted"]] == [free]
+        assert [(entry["VersionId"], entry["Code"]) for entry in response["Errors"]] == [(kept, "AccessDenied")]
+        response = s3.delete_objects(
             Bucket=locked, Delete={"Objects": [{"Key": "k", "VersionId": kept}]}, BypassGovernanceRetention=True
         )
-        assert "Errors" not in answer
+        assert "Errors" not in response
 
     @pytest.mark.parametrize(
         "document, code",
@@ -208,13 +208,13 @@ class TestRetention:
         import hashlib
 
         put(s3, locked)
-        answer = raw(
+        response = raw(
             "PUT",
             f"/{locked}/k?retention",
             {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()},
             document,
         )
-        assert (answer.status, answer.code) == (400, code)
+        assert (response.status, response.code) == (400, code)
 
     @pytest.mark.parametrize(
         "more",
@@ -228,8 +228,8 @@ class TestRetention:
         ],
     )
     def test_invalid_retention_headers_are_refused(self, raw, locked, more):
-        answer = raw("PUT", f"/{locked}/k", more, b"x")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("PUT", f"/{locked}/k", more, b"x")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_retention_requires_object_lock(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
@@ -277,8 +277,8 @@ class TestDigests:
 
     @pytest.mark.parametrize("more", LOCKS)
     def test_locked_objects_require_a_digest(self, raw, locked, more):
-        answer = raw("PUT", f"/{locked}/k", more, b"123456789")
-        assert (answer.status, answer.code) == (400, "InvalidRequest")
+        response = raw("PUT", f"/{locked}/k", more, b"123456789")
+        assert (response.status, response.code) == (400, "InvalidRequest")
         for digest in ({"Content-MD5": "JfnnlDI7RTiF9RgfG2JNCw=="}, {"x-amz-checksum-crc32": "y/Q5Jg=="}):
             assert raw("PUT", f"/{locked}/k", {**more, **digest}, b"123456789").status == 200
 
@@ -311,13 +311,13 @@ class TestLegalHold:
 
         put(s3, locked)
         document = b"<LegalHold><Status>on</Status></LegalHold>"
-        answer = raw(
+        response = raw(
             "PUT",
             f"/{locked}/k?legal-hold",
             {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()},
             document,
         )
-        assert (answer.status, answer.code) == (400, "MalformedXML")
+        assert (response.status, response.code) == (400, "MalformedXML")
 
     def test_legal_hold_requires_object_lock(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")

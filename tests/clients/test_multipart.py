@@ -22,9 +22,9 @@ class Upload:
         self.parts = []
 
     def part(self, number, data, **more):
-        answer = self.s3.upload_part(**self.named, PartNumber=number, Body=data, **more)
-        self.parts.append({"PartNumber": number, "ETag": answer["ETag"]})
-        return answer
+        response = self.s3.upload_part(**self.named, PartNumber=number, Body=data, **more)
+        self.parts.append({"PartNumber": number, "ETag": response["ETag"]})
+        return response
 
     def complete(self, parts=None, **more):
         return self.s3.complete_multipart_upload(
@@ -41,8 +41,8 @@ def test_parts_become_one_object(s3, bucket):
     data = [b"a" * PART, b"b" * PART, b"tail"]
     for number, part in enumerate(data, 1):
         assert upload.part(number, part)["ETag"] == f'"{hashlib.md5(part).hexdigest()}"'
-    answer = upload.complete()
-    assert (answer["ETag"], answer["Bucket"], answer["Key"]) == (etag_of(*data), bucket, "k") and answer[
+    response = upload.complete()
+    assert (response["ETag"], response["Bucket"], response["Key"]) == (etag_of(*data), bucket, "k") and response[
         "Location"
     ].endswith(f"/{bucket}/k")
     got = s3.get_object(Bucket=bucket, Key="k")
@@ -85,12 +85,12 @@ def test_only_the_last_part_may_be_small(upload):
 def test_complete_without_parts_is_refused(raw, upload):
     with refused(400, "MalformedXML"):
         upload.complete([])
-    answer = raw(
+    response = raw(
         "POST",
         f"/{upload.named['Bucket']}/k?uploadId={upload.id}",
         body=b"<CompleteMultipartUpload></CompleteMultipartUpload>",
     )
-    assert (answer.status, answer.code) == (400, "MalformedXML")
+    assert (response.status, response.code) == (400, "MalformedXML")
 
 
 def test_complete_with_a_missing_part_is_refused(upload):
@@ -102,13 +102,13 @@ def test_complete_with_a_missing_part_is_refused(upload):
 @pytest.mark.parametrize("part", [b"<PartNumber>1</PartNumber>", b"<ETag>a</ETag>"])
 def test_complete_requires_number_and_etag_of_each_part(raw, upload, part):
     document = b"<CompleteMultipartUpload><Part>" + part + b"</Part></CompleteMultipartUpload>"
-    answer = raw("POST", f"/{upload.named['Bucket']}/k?uploadId={upload.id}", body=document)
-    assert (answer.status, answer.code) == (400, "MalformedXML")
+    response = raw("POST", f"/{upload.named['Bucket']}/k?uploadId={upload.id}", body=document)
+    assert (response.status, response.code) == (400, "MalformedXML")
 
 
 def test_a_part_needs_a_number(raw, upload):
-    answer = raw("PUT", f"/{upload.named['Bucket']}/k?uploadId={upload.id}", body=b"x")
-    assert (answer.status, answer.code) == (405, "MethodNotAllowed")
+    response = raw("PUT", f"/{upload.named['Bucket']}/k?uploadId={upload.id}", body=b"x")
+    assert (response.status, response.code) == (405, "MethodNotAllowed")
 
 
 def test_complete_with_a_wrong_etag_is_refused(upload):
@@ -159,8 +159,8 @@ def test_part_numbers_are_limited(upload, number):
 
 
 def test_an_invalid_part_number_is_refused(raw, upload):
-    answer = raw("PUT", f"/{upload.named['Bucket']}/k?partNumber=one&uploadId={upload.id}", body=b"x")
-    assert (answer.status, answer.code) == (400, "InvalidArgument")
+    response = raw("PUT", f"/{upload.named['Bucket']}/k?partNumber=one&uploadId={upload.id}", body=b"x")
+    assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 def test_an_unknown_upload_is_reported(s3, bucket):
@@ -180,11 +180,11 @@ def test_an_upload_belongs_to_its_key(s3, bucket, upload):
         s3.upload_part(Bucket=bucket, Key="other", UploadId=upload.id, PartNumber=1, Body=b"x")
 
 
-def test_anonymous_clients_create_no_uploads(s3, nobody, bucket):
+def test_anonymous_clients_create_no_uploads(s3, anonymous, bucket):
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
-    nobody.put_object(Bucket=bucket, Key="k", Body=b"x")
+    anonymous.put_object(Bucket=bucket, Key="k", Body=b"x")
     with refused(403, "AccessDenied"):
-        nobody.create_multipart_upload(Bucket=bucket, Key="k")
+        anonymous.create_multipart_upload(Bucket=bucket, Key="k")
 
 
 def test_an_aborted_upload_is_gone(s3, bucket, upload):
@@ -229,8 +229,8 @@ def parted(s3):
     s3.create_bucket(Bucket=name)
     upload = Upload(s3, name, "k", ChecksumAlgorithm="CRC32C")
     for number, data in ((1, b"a" * PART), (2, b"tail")):
-        answer = upload.part(number, data, ChecksumAlgorithm="CRC32C")
-        upload.parts[-1]["ChecksumCRC32C"] = answer["ChecksumCRC32C"]
+        response = upload.part(number, data, ChecksumAlgorithm="CRC32C")
+        upload.parts[-1]["ChecksumCRC32C"] = response["ChecksumCRC32C"]
     upload.complete()
     s3.put_object(Bucket=name, Key="plain", Body=b"plain")
     return name
@@ -264,8 +264,8 @@ class TestReads:
 
     @pytest.mark.parametrize("number", ["0", "10001", "x"])
     def test_an_invalid_part_number_is_refused(self, raw, parted, number):
-        answer = raw("GET", f"/{parted}/k?partNumber={number}")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("GET", f"/{parted}/k?partNumber={number}")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_part_number_excludes_a_range(self, s3, parted):
         with refused(400, "InvalidRequest"):
@@ -273,12 +273,14 @@ class TestReads:
 
     def test_object_attributes(self, s3, parted):
         wanted = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"]
-        answer = s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=wanted)
+        response = s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=wanted)
         assert (
-            answer["ObjectSize"] == PART + 4 and answer["StorageClass"] == "STANDARD" and answer["ETag"].endswith("-2")
+            response["ObjectSize"] == PART + 4
+            and response["StorageClass"] == "STANDARD"
+            and response["ETag"].endswith("-2")
         )
-        assert answer["Checksum"]["ChecksumType"] == "COMPOSITE" and "-" not in answer["Checksum"]["ChecksumCRC32C"]
-        parts = answer["ObjectParts"]
+        assert response["Checksum"]["ChecksumType"] == "COMPOSITE" and "-" not in response["Checksum"]["ChecksumCRC32C"]
+        parts = response["ObjectParts"]
         assert parts["TotalPartsCount"] == 2 and [part["Size"] for part in parts["Parts"]] == [PART, 4]
         page = s3.get_object_attributes(Bucket=parted, Key="k", ObjectAttributes=["ObjectParts"], MaxParts=1)[
             "ObjectParts"
@@ -304,16 +306,16 @@ class TestReads:
             assert parts["TotalPartsCount"] == 2 and ("Parts" in parts) == (kind == "COMPOSITE")
 
     def test_only_requested_attributes_are_returned(self, s3, parted):
-        answer = s3.get_object_attributes(Bucket=parted, Key="plain", ObjectAttributes=["ObjectSize"])
-        assert answer["ObjectSize"] == 5 and not {"ETag", "Checksum", "ObjectParts", "StorageClass"} & set(answer)
+        response = s3.get_object_attributes(Bucket=parted, Key="plain", ObjectAttributes=["ObjectSize"])
+        assert response["ObjectSize"] == 5 and not {"ETag", "Checksum", "ObjectParts", "StorageClass"} & set(response)
         assert "ObjectParts" not in s3.get_object_attributes(
             Bucket=parted, Key="plain", ObjectAttributes=["ObjectParts"]
         )
 
     def test_attributes_must_be_named(self, raw, parted):
         assert raw("GET", f"/{parted}/k?attributes").status == 400
-        answer = raw("GET", f"/{parted}/k?attributes", {"x-amz-object-attributes": "Nonsense"})
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("GET", f"/{parted}/k?attributes", {"x-amz-object-attributes": "Nonsense"})
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_attributes_of_a_missing_object(self, s3, parted):
         with refused(404, "NoSuchKey"):
@@ -329,8 +331,8 @@ class TestCopiedParts:
             **upload.named, PartNumber=2, CopySource={"Bucket": bucket, "Key": "source"}, CopySourceRange="bytes=10-19"
         )
         parts = [
-            {"PartNumber": number, "ETag": answer["CopyPartResult"]["ETag"]}
-            for number, answer in ((1, first), (2, second))
+            {"PartNumber": number, "ETag": response["CopyPartResult"]["ETag"]}
+            for number, response in ((1, first), (2, second))
         ]
         assert (
             parts[1]["ETag"] == f'"{hashlib.md5(data[10:20]).hexdigest()}"'
@@ -343,11 +345,11 @@ class TestCopiedParts:
         old = s3.put_object(Bucket=versioned, Key="source", Body=b"old")["VersionId"]
         s3.put_object(Bucket=versioned, Key="source", Body=b"new")
         upload = Upload(s3, versioned, "k")
-        answer = s3.upload_part_copy(
+        response = s3.upload_part_copy(
             **upload.named, PartNumber=1, CopySource={"Bucket": versioned, "Key": "source", "VersionId": old}
         )
-        assert answer["CopySourceVersionId"] == old
-        upload.complete([{"PartNumber": 1, "ETag": answer["CopyPartResult"]["ETag"]}])
+        assert response["CopySourceVersionId"] == old
+        upload.complete([{"PartNumber": 1, "ETag": response["CopyPartResult"]["ETag"]}])
         assert body(s3.get_object(Bucket=versioned, Key="k")) == b"old"
 
     def test_keys_with_special_characters_are_copied(self, s3, bucket, upload):
@@ -356,7 +358,7 @@ class TestCopiedParts:
             s3.upload_part_copy(**upload.named, PartNumber=number, CopySource={"Bucket": bucket, "Key": key})
 
     @pytest.mark.parametrize(
-        "asked, code",
+        "requested, code",
         [
             ("bytes=0-100", "InvalidArgument"),
             ("bytes=5-2", "InvalidArgument"),
@@ -368,10 +370,10 @@ class TestCopiedParts:
             ("bytes=10-12", "InvalidArgument"),
         ],
     )
-    def test_invalid_ranges_are_refused(self, s3, bucket, upload, asked, code):
+    def test_invalid_ranges_are_refused(self, s3, bucket, upload, requested, code):
         s3.put_object(Bucket=bucket, Key="source", Body=b"0123456789")
         with pytest.raises(s3.exceptions.ClientError) as caught:
-            s3.upload_part_copy(**upload.named, PartNumber=1, CopySource=f"{bucket}/source", CopySourceRange=asked)
+            s3.upload_part_copy(**upload.named, PartNumber=1, CopySource=f"{bucket}/source", CopySourceRange=requested)
         seen = (status(caught.value.response), caught.value.response["Error"]["Code"])
         assert seen in [(400, code), (416, "InvalidRange")]
 
@@ -401,15 +403,17 @@ class TestLists:
     def test_parts_are_listed(self, s3, upload):
         for number in (1, 2, 3, 7):
             upload.part(number, str(number).encode())
-        answer = s3.list_parts(**upload.named)
-        assert [part["PartNumber"] for part in answer["Parts"]] == [1, 2, 3, 7] and not answer["IsTruncated"]
+        response = s3.list_parts(**upload.named)
+        assert [part["PartNumber"] for part in response["Parts"]] == [1, 2, 3, 7] and not response["IsTruncated"]
         assert (
-            answer["Parts"][0]["Size"] == 1
-            and answer["Parts"][0]["ETag"] == upload.parts[0]["ETag"]
-            and "LastModified" in answer["Parts"][0]
+            response["Parts"][0]["Size"] == 1
+            and response["Parts"][0]["ETag"] == upload.parts[0]["ETag"]
+            and "LastModified" in response["Parts"][0]
         )
-        assert (answer["PartNumberMarker"], answer["NextPartNumberMarker"]) == (0, 7)
-        assert answer["Initiator"]["ID"] == answer["Owner"]["ID"] == "ann" and answer["StorageClass"] == "STANDARD"
+        assert (response["PartNumberMarker"], response["NextPartNumberMarker"]) == (0, 7)
+        assert (
+            response["Initiator"]["ID"] == response["Owner"]["ID"] == "ann" and response["StorageClass"] == "STANDARD"
+        )
         page = s3.list_parts(**upload.named, MaxParts=2)
         assert (
             [part["PartNumber"] for part in page["Parts"]] == [1, 2]
@@ -428,17 +432,17 @@ class TestLists:
 
     @pytest.mark.parametrize("query", ["max-parts=-1", "max-parts=x", "part-number-marker=x"])
     def test_invalid_page_parameters_are_refused(self, raw, upload, query):
-        answer = raw("GET", f"/{upload.named['Bucket']}/k?uploadId={upload.id}&{query}")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("GET", f"/{upload.named['Bucket']}/k?uploadId={upload.id}&{query}")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_uploads_are_listed(self, s3, bucket):
         ids = {key: [Upload(s3, bucket, key).id for _ in range(2)] for key in ("a", "b/1", "b/2")}
-        answer = s3.list_multipart_uploads(Bucket=bucket)
-        assert [entry["Key"] for entry in answer["Uploads"]] == ["a", "a", "b/1", "b/1", "b/2", "b/2"]
-        assert {entry["UploadId"] for entry in answer["Uploads"]} == {
+        response = s3.list_multipart_uploads(Bucket=bucket)
+        assert [entry["Key"] for entry in response["Uploads"]] == ["a", "a", "b/1", "b/1", "b/2", "b/2"]
+        assert {entry["UploadId"] for entry in response["Uploads"]} == {
             upload for each in ids.values() for upload in each
         }
-        entry = answer["Uploads"][0]
+        entry = response["Uploads"][0]
         assert (
             entry["Owner"]["ID"] == "ann"
             and entry["Initiator"]["ID"] == "ann"
@@ -452,19 +456,19 @@ class TestLists:
             if not page["IsTruncated"]:
                 break
             at = {"KeyMarker": page["NextKeyMarker"], "UploadIdMarker": page["NextUploadIdMarker"]}
-        assert seen == [entry["UploadId"] for entry in answer["Uploads"]]
+        assert seen == [entry["UploadId"] for entry in response["Uploads"]]
 
     def test_uploads_by_prefix_and_delimiter(self, s3, bucket):
         for key in ("a", "b/1", "b/2", "c"):
             Upload(s3, bucket, key)
-        answer = s3.list_multipart_uploads(Bucket=bucket, Delimiter="/")
-        assert [entry["Key"] for entry in answer["Uploads"]] == ["a", "c"] and answer["CommonPrefixes"] == [
+        response = s3.list_multipart_uploads(Bucket=bucket, Delimiter="/")
+        assert [entry["Key"] for entry in response["Uploads"]] == ["a", "c"] and response["CommonPrefixes"] == [
             {"Prefix": "b/"}
         ]
-        answer = s3.list_multipart_uploads(Bucket=bucket, Prefix="b/")
-        assert [entry["Key"] for entry in answer["Uploads"]] == ["b/1", "b/2"] and answer["Prefix"] == "b/"
-        answer = s3.list_multipart_uploads(Bucket=bucket, KeyMarker="a")
-        assert [entry["Key"] for entry in answer["Uploads"]] == ["b/1", "b/2", "c"]
+        response = s3.list_multipart_uploads(Bucket=bucket, Prefix="b/")
+        assert [entry["Key"] for entry in response["Uploads"]] == ["b/1", "b/2"] and response["Prefix"] == "b/"
+        response = s3.list_multipart_uploads(Bucket=bucket, KeyMarker="a")
+        assert [entry["Key"] for entry in response["Uploads"]] == ["b/1", "b/2", "c"]
 
     def test_uploads_of_a_key_are_listed_by_start_time(self, s3, bucket):
         ids = [Upload(s3, bucket, "k").id for _ in range(5)]
@@ -496,8 +500,8 @@ class TestLists:
         assert (listed["AbortRuleId"], listed["AbortDate"]) == ("r", made["AbortDate"]) and made["AbortRuleId"] == "r"
 
     def test_an_empty_list_of_uploads(self, s3, bucket):
-        answer = s3.list_multipart_uploads(Bucket=bucket)
-        assert "Uploads" not in answer and answer["IsTruncated"] is False and answer["MaxUploads"] == 1000
+        response = s3.list_multipart_uploads(Bucket=bucket)
+        assert "Uploads" not in response and response["IsTruncated"] is False and response["MaxUploads"] == 1000
 
 
 class TestChecksums:
@@ -515,9 +519,9 @@ class TestChecksums:
     )
     def test_checksums_of_parts_and_of_the_object(self, s3, bucket, algorithm, kind):
         name = f"Checksum{algorithm}"
-        answer = s3.create_multipart_upload(Bucket=bucket, Key="k", ChecksumAlgorithm=algorithm, ChecksumType=kind)
-        assert (answer["ChecksumAlgorithm"], answer["ChecksumType"]) == (algorithm, kind)
-        named, parts, data = dict(Bucket=bucket, Key="k", UploadId=answer["UploadId"]), [], [b"a" * PART, b"b"]
+        response = s3.create_multipart_upload(Bucket=bucket, Key="k", ChecksumAlgorithm=algorithm, ChecksumType=kind)
+        assert (response["ChecksumAlgorithm"], response["ChecksumType"]) == (algorithm, kind)
+        named, parts, data = dict(Bucket=bucket, Key="k", UploadId=response["UploadId"]), [], [b"a" * PART, b"b"]
         for number, part in enumerate(data, 1):
             sent = s3.upload_part(**named, PartNumber=number, Body=part, ChecksumAlgorithm=algorithm)
             parts.append({"PartNumber": number, "ETag": sent["ETag"], name: sent[name]})
@@ -585,30 +589,30 @@ class TestChecksums:
         part = f"<PartNumber>1</PartNumber><ETag>{etag}</ETag><ChecksumCRC32>y/Q5Jg==</ChecksumCRC32>"
         document = "<CompleteMultipartUpload><Part>{}</Part></CompleteMultipartUpload>"
         path, false = f"/{bucket}/k?uploadId={upload.id}", "<ChecksumCRC32C>AAAAAA==</ChecksumCRC32C>"
-        answer = raw("POST", path, body=document.format(part + false).encode())
-        assert (answer.status, answer.code, answer.text("ArgumentValue")) == (
+        response = raw("POST", path, body=document.format(part + false).encode())
+        assert (response.status, response.code, response.text("ArgumentValue")) == (
             400,
             "InvalidArgument",
             "CRC32:y/Q5Jg==;CRC32C:AAAAAA==;",
         )
-        answer = raw(
+        response = raw(
             "POST",
             path,
             {"x-amz-checksum-crc32": "y/Q5Jg==", "x-amz-checksum-crc32c": "AAAAAA=="},
             document.format(part).encode(),
         )
-        assert (answer.status, answer.code) == (400, "InvalidRequest")
+        assert (response.status, response.code) == (400, "InvalidRequest")
         assert (
             raw("POST", path, {"x-amz-mp-object-size": "-1"}, document.format(part).encode()).code == "InvalidRequest"
         )
         assert raw("POST", path, body=document.format(part).encode()).status == 200
 
     def test_checksum_names_are_case_insensitive(self, raw, bucket):
-        answer = raw(
+        response = raw(
             "POST", f"/{bucket}/k?uploads", {"x-amz-checksum-algorithm": "crc32c", "x-amz-checksum-type": "full_Object"}
         )
-        seen = answer.headers
-        assert (answer.status, seen["x-amz-checksum-algorithm"], seen["x-amz-checksum-type"]) == (
+        seen = response.headers
+        assert (response.status, seen["x-amz-checksum-algorithm"], seen["x-amz-checksum-type"]) == (
             200,
             "CRC32C",
             "FULL_OBJECT",
@@ -639,5 +643,5 @@ class TestChecksums:
 )
 def test_a_malformed_complete_is_refused(raw, upload, document):
     upload.part(1, b"x")
-    answer = raw("POST", f"/{upload.named['Bucket']}/k?uploadId={upload.id}", body=document)
-    assert answer.status == 400 and answer.code in ("MalformedXML", "InvalidRequest", "InvalidPart"), answer.body
+    response = raw("POST", f"/{upload.named['Bucket']}/k?uploadId={upload.id}", body=document)
+    assert response.status == 400 and response.code in ("MalformedXML", "InvalidRequest", "InvalidPart"), response.body

@@ -43,8 +43,8 @@ def test_a_missing_object_is_reported(s3, bucket):
 
 
 def test_deleting_a_missing_object_succeeds(s3, bucket):
-    answer = s3.delete_object(Bucket=bucket, Key="nothing")
-    assert status(answer) == 204 and "DeleteMarker" not in answer and "VersionId" not in answer
+    response = s3.delete_object(Bucket=bucket, Key="nothing")
+    assert status(response) == 204 and "DeleteMarker" not in response and "VersionId" not in response
 
 
 def test_a_deleted_object_is_gone(s3, bucket):
@@ -221,7 +221,7 @@ def ranged(s3):
 
 class TestRanges:
     @pytest.mark.parametrize(
-        "asked, first, last",
+        "requested, first, last",
         [
             ("bytes=0-0", 0, 0),
             ("bytes=2-4", 2, 4),
@@ -232,31 +232,31 @@ class TestRanges:
             ("bytes=0-9", 0, 9),
         ],
     )
-    def test_a_range_is_read(self, s3, ranged, asked, first, last):
-        got = s3.get_object(Bucket=ranged, Key="k", Range=asked)
+    def test_a_range_is_read(self, s3, ranged, requested, first, last):
+        got = s3.get_object(Bucket=ranged, Key="k", Range=requested)
         assert status(got) == 206 and body(got) == RANGED[first : last + 1]
         assert got["ContentRange"] == f"bytes {first}-{last}/10" and got["ContentLength"] == last - first + 1
-        assert status(s3.head_object(Bucket=ranged, Key="k", Range=asked)) == 206
+        assert status(s3.head_object(Bucket=ranged, Key="k", Range=requested)) == 206
 
-    @pytest.mark.parametrize("asked", ["bytes=10-", "bytes=10-20", "bytes=100-200", "bytes=-0"])
-    def test_a_range_beyond_the_end(self, s3, ranged, asked):
+    @pytest.mark.parametrize("requested", ["bytes=10-", "bytes=10-20", "bytes=100-200", "bytes=-0"])
+    def test_a_range_beyond_the_end(self, s3, ranged, requested):
         with refused(416, "InvalidRange") as caught:
-            s3.get_object(Bucket=ranged, Key="k", Range=asked)
+            s3.get_object(Bucket=ranged, Key="k", Range=requested)
         assert caught.value.response["ResponseMetadata"]["HTTPHeaders"]["content-range"] == "bytes */10"
 
-    @pytest.mark.parametrize("asked", ["bytes=0-", "bytes=0-0", "bytes=-0"])
-    def test_a_range_of_an_empty_object(self, s3, ranged, asked):
+    @pytest.mark.parametrize("requested", ["bytes=0-", "bytes=0-0", "bytes=-0"])
+    def test_a_range_of_an_empty_object(self, s3, ranged, requested):
         with refused(416, "InvalidRange"):
-            s3.get_object(Bucket=ranged, Key="empty", Range=asked)
+            s3.get_object(Bucket=ranged, Key="empty", Range=requested)
 
     def test_a_suffix_range_of_an_empty_object(self, s3, ranged):
         got = s3.get_object(Bucket=ranged, Key="empty", Range="bytes=-1")
         assert (status(got), body(got)) == (200, b"") and "ContentRange" not in got
         assert status(s3.head_object(Bucket=ranged, Key="empty", Range="bytes=-1")) == 200
 
-    @pytest.mark.parametrize("asked", ["bytes=5-2", "bytes=x", "lines=0-1", "bytes=0-1,3-4", "bytes", "bytes=--1"])
-    def test_invalid_ranges_are_ignored(self, s3, ranged, asked):
-        got = s3.get_object(Bucket=ranged, Key="k", Range=asked)
+    @pytest.mark.parametrize("requested", ["bytes=5-2", "bytes=x", "lines=0-1", "bytes=0-1,3-4", "bytes", "bytes=--1"])
+    def test_invalid_ranges_are_ignored(self, s3, ranged, requested):
+        got = s3.get_object(Bucket=ranged, Key="k", Range=requested)
         assert status(got) == 200 and body(got) == RANGED
 
     def test_if_range(self, raw, s3, ranged):
@@ -266,11 +266,11 @@ class TestRanges:
         assert raw("GET", f"/{ranged}/k", {"Range": "bytes=1-2", "If-Range": when}).body == RANGED[1:3]
         assert raw("GET", f"/{ranged}/k", {"Range": "bytes=50-", "If-Range": etag}).status == 416
 
-    @pytest.mark.parametrize("asked", ["bytes=1-2", "bytes=50-"])
+    @pytest.mark.parametrize("requested", ["bytes=1-2", "bytes=50-"])
     @pytest.mark.parametrize("other", ['"other"', "Sat, 01 Jan 2000 00:00:00 GMT"])
-    def test_if_range_with_another_etag_returns_the_whole_object(self, raw, ranged, asked, other):
-        answer = raw("GET", f"/{ranged}/k", {"Range": asked, "If-Range": other})
-        assert (answer.status, answer.body) == (200, RANGED) and "content-range" not in answer.headers
+    def test_if_range_with_another_etag_returns_the_whole_object(self, raw, ranged, requested, other):
+        response = raw("GET", f"/{ranged}/k", {"Range": requested, "If-Range": other})
+        assert (response.status, response.body) == (200, RANGED) and "content-range" not in response.headers
 
 
 class TestResponseOverrides:
@@ -309,28 +309,28 @@ class TestResponseOverrides:
     @pytest.mark.parametrize("method", ["GET", "HEAD"])
     def test_other_headers_cannot_be_overridden(self, raw, s3, bucket, method):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-        answer = raw(method, f"/{bucket}/k?response-etag=a")
-        assert (answer.status, answer.code) == (400, "InvalidArgument" if method == "GET" else None)
+        response = raw(method, f"/{bucket}/k?response-etag=a")
+        assert (response.status, response.code) == (400, "InvalidArgument" if method == "GET" else None)
 
-    def test_anonymous_clients_cannot_override_headers(self, s3, nobody, bucket):
+    def test_anonymous_clients_cannot_override_headers(self, s3, anonymous, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
-        assert status(nobody.get_object(Bucket=bucket, Key="k")) == 200
+        assert status(anonymous.get_object(Bucket=bucket, Key="k")) == 200
         with refused(400, "InvalidRequest"):
-            nobody.get_object(Bucket=bucket, Key="k", ResponseContentType="foo/bar")
+            anonymous.get_object(Bucket=bucket, Key="k", ResponseContentType="foo/bar")
 
 
 class TestDeleteObjects:
     def test_each_key_has_its_result(self, s3, bucket):
         for key in "ab":
             s3.put_object(Bucket=bucket, Key=key)
-        answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in "abc"]})
-        assert sorted(entry["Key"] for entry in answer["Deleted"]) == ["a", "b", "c"] and "Errors" not in answer
+        response = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in "abc"]})
+        assert sorted(entry["Key"] for entry in response["Deleted"]) == ["a", "b", "c"] and "Errors" not in response
         assert "Contents" not in s3.list_objects(Bucket=bucket)
 
     def test_quiet_returns_only_errors(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="a")
-        answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a"}], "Quiet": True})
-        assert "Deleted" not in answer and "Errors" not in answer
+        response = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a"}], "Quiet": True})
+        assert "Deleted" not in response and "Errors" not in response
 
     def test_at_most_a_thousand_keys(self, s3, bucket):
         assert (
@@ -345,27 +345,27 @@ class TestDeleteObjects:
 
         document = b"<Delete></Delete>"
         digest = base64.b64encode(hashlib.md5(document).digest()).decode()
-        answer = raw("POST", f"/{bucket}?delete", {"Content-MD5": digest}, document)
-        assert (answer.status, answer.code) == (400, "MalformedXML")
+        response = raw("POST", f"/{bucket}?delete", {"Content-MD5": digest}, document)
+        assert (response.status, response.code) == (400, "MalformedXML")
 
     def test_a_key_that_is_too_long_fails_alone(self, s3, bucket):
-        answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k" * 1025}, {"Key": "b"}]})
-        assert [entry["Key"] for entry in answer["Deleted"]] == ["b"]
-        assert answer["Errors"][0]["Code"] == "KeyTooLongError"
+        response = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k" * 1025}, {"Key": "b"}]})
+        assert [entry["Key"] for entry in response["Deleted"]] == ["b"]
+        assert response["Errors"][0]["Code"] == "KeyTooLongError"
 
     def test_delete_by_etag(self, s3, bucket):
         etag = s3.put_object(Bucket=bucket, Key="a", Body=b"1")["ETag"]
         s3.put_object(Bucket=bucket, Key="b", Body=b"2")
-        answer = s3.delete_objects(
+        response = s3.delete_objects(
             Bucket=bucket, Delete={"Objects": [{"Key": "a", "ETag": etag}, {"Key": "b", "ETag": etag}]}
         )
-        assert [entry["Key"] for entry in answer["Deleted"]] == ["a"]
-        assert (answer["Errors"][0]["Key"], answer["Errors"][0]["Code"]) == ("b", "PreconditionFailed")
+        assert [entry["Key"] for entry in response["Deleted"]] == ["a"]
+        assert (response["Errors"][0]["Key"], response["Errors"][0]["Code"]) == ("b", "PreconditionFailed")
 
     def test_objects_of_another_account_fail_one_by_one(self, s3, bob, bucket):
         s3.put_object(Bucket=bucket, Key="a")
-        answer = bob.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a"}]})
-        assert answer["Errors"][0]["Code"] == "AccessDenied"
+        response = bob.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a"}]})
+        assert response["Errors"][0]["Code"] == "AccessDenied"
         assert status(s3.head_object(Bucket=bucket, Key="a")) == 200
 
 

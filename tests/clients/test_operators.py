@@ -55,9 +55,9 @@ def test_a_closed_pipe_is_not_an_error(cluster, words):
 
 def test_metrics_are_described_and_named_as_prometheus_wants_them(cluster):
     for datacenter in cluster.datacenters.values():
-        with urllib.request.urlopen(datacenter["rest"] + "/metrics") as answer:
-            assert answer.headers["content-type"].startswith("text/plain; version=0.0.4")
-            text = answer.read().decode()
+        with urllib.request.urlopen(datacenter["rest"] + "/metrics") as response:
+            assert response.headers["content-type"].startswith("text/plain; version=0.0.4")
+            text = response.read().decode()
         kinds = dict(re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE))
         described = set(re.findall(r"^# HELP (\S+) \S.*$", text, re.MULTILINE))
         assert described == set(kinds), described ^ set(kinds)
@@ -113,15 +113,15 @@ def test_an_endpoint_of_the_default_development_cluster_needs_no_keys(cluster, t
     (tmp_path / "meridian" / "dev").symlink_to(cluster.directory / "dev")
     clean = {name: value for name, value in os.environ.items() if not name.startswith("MERIDIAN_")}
 
-    def asked(endpoint):
+    def run_at(endpoint):
         line = [cluster.program, "status", "--endpoint", endpoint]
         return subprocess.run(
             line, capture_output=True, text=True, timeout=60, env=clean | {"XDG_DATA_HOME": str(tmp_path)}
         )
 
-    known = asked(cluster.datacenters["dc-b"]["rest"] + "/")
+    known = run_at(cluster.datacenters["dc-b"]["rest"] + "/")
     assert known.returncode == 0 and "datacenter dc-b" in known.stdout, known.stderr
-    other = asked("http://127.0.0.1:1")
+    other = run_at("http://127.0.0.1:1")
     assert other.returncode == 2 and "MERIDIAN_ACCESS_KEY" in other.stderr, other.stderr
 
 

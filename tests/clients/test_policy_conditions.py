@@ -68,9 +68,9 @@ def test_tags_keep_objects_from_every_kind_of_delete(s3, bob, bucket):
     )
     with refused(403, "AccessDenied"):
         bob.delete_object(Bucket=bucket, Key="kept")
-    answer = bob.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "kept"}, {"Key": "free"}]})
-    assert [(error["Key"], error["Code"]) for error in answer["Errors"]] == [("kept", "AccessDenied")]
-    assert [deleted["Key"] for deleted in answer["Deleted"]] == ["free"]
+    response = bob.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "kept"}, {"Key": "free"}]})
+    assert [(error["Key"], error["Code"]) for error in response["Errors"]] == [("kept", "AccessDenied")]
+    assert [deleted["Key"] for deleted in response["Deleted"]] == ["free"]
 
 
 def test_the_source_of_a_copy(s3, bob, bucket):
@@ -143,12 +143,12 @@ def test_conditions_on_the_request(s3, bob, bucket, condition, passes):
 @pytest.mark.parametrize("keys, passes", [(5, True), (10, True), (11, False), (None, False)])
 def test_the_size_of_a_page(s3, bob, bucket, keys, passes):
     allow(s3, bucket, "s3:ListBucket", {"NumericLessThanEquals": {"s3:max-keys": "10"}})
-    asked = {} if keys is None else {"MaxKeys": keys}
+    options = {} if keys is None else {"MaxKeys": keys}
     if passes:
-        assert status(bob.list_objects_v2(Bucket=bucket, **asked)) == 200
+        assert status(bob.list_objects_v2(Bucket=bucket, **options)) == 200
     else:
         with refused(403, "AccessDenied"):
-            bob.list_objects_v2(Bucket=bucket, **asked)
+            bob.list_objects_v2(Bucket=bucket, **options)
 
 
 def test_the_requested_version(s3, bob, versioned):
@@ -181,7 +181,7 @@ def test_not_action(s3, bob, bucket):
         bob.delete_object(Bucket=bucket, Key="k")
 
 
-def test_a_deny_for_one_user_leaves_access_to_all_others(s3, bob, nobody, bucket):
+def test_a_deny_for_one_user_leaves_access_to_all_others(s3, bob, anonymous, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     allow(
         s3,
@@ -197,7 +197,7 @@ def test_a_deny_for_one_user_leaves_access_to_all_others(s3, bob, nobody, bucket
             }
         ],
     )
-    assert body(nobody.get_object(Bucket=bucket, Key="k")) == b"x"
+    assert body(anonymous.get_object(Bucket=bucket, Key="k")) == b"x"
     with refused(403, "AccessDenied"):
         bob.get_object(Bucket=bucket, Key="k")
 

@@ -20,8 +20,8 @@ def test_an_invalid_length_is_refused(raw, bucket, value):
 
 
 def test_a_body_without_a_length(raw, bucket):
-    answer = raw("PUT", f"/{bucket}/k", length=False)
-    assert (answer.status, answer.code) == (411, "MissingContentLength")
+    response = raw("PUT", f"/{bucket}/k", length=False)
+    assert (response.status, response.code) == (411, "MissingContentLength")
 
 
 @pytest.mark.parametrize(
@@ -42,12 +42,12 @@ def test_a_body_of_unknown_length(s3, bucket, chunks, stored):
         )
         if stored is None:
             connection.shutdown(socket.SHUT_WR)
-        answer = connection.recv(65536)
+        response = connection.recv(65536)
     if stored is not None:
-        assert answer.startswith(b"HTTP/1.1 200"), answer
+        assert response.startswith(b"HTTP/1.1 200"), response
         assert body(s3.get_object(Bucket=bucket, Key="k")) == stored
         return
-    assert not answer.startswith(b"HTTP/1.1 2"), answer
+    assert not response.startswith(b"HTTP/1.1 2"), response
     with refused(404):
         s3.head_object(Bucket=bucket, Key="k")
 
@@ -80,7 +80,7 @@ def test_100_continue(cluster, s3, bucket):
         assert connection.recv(4096).startswith(b"HTTP/1.1 200")
 
 
-def test_a_refusal_is_sent_before_the_body(cluster, bucket, nobody):
+def test_a_refusal_is_sent_before_the_body(cluster, bucket, anonymous):
     endpoint = urllib.parse.urlsplit(cluster.datacenters["dc-a"]["s3"])
     with socket.create_connection((endpoint.hostname, endpoint.port), 30) as connection:
         connection.sendall(
@@ -98,8 +98,8 @@ def test_unknown_headers_are_ignored(raw, bucket, name, value):
 
 
 def test_headers_that_are_too_large_are_refused(raw, bucket):
-    answer = raw("GET", f"/{bucket}", after={"X-Long": "a" * 10_000})
-    assert answer.status in (400, 431)
+    response = raw("GET", f"/{bucket}", after={"X-Long": "a" * 10_000})
+    assert response.status in (400, 431)
 
 
 @pytest.mark.parametrize(
@@ -124,37 +124,37 @@ def test_invalid_documents_are_refused(raw, bucket, path, document):
     import base64
     import hashlib
 
-    answer = raw(
+    response = raw(
         "PUT", f"/{bucket}{path}", {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()}, document
     )
-    assert answer.status == 400 and answer.code in (
+    assert response.status == 400 and response.code in (
         "MalformedXML",
         "MalformedPolicy",
         "MalformedACLError",
         "InvalidRequest",
         "InvalidBucketState",
-    ), answer.body
+    ), response.body
 
 
 @pytest.mark.parametrize("query", ["torrent", "restore"])
 def test_unsupported_operations_get_501(raw, s3, bucket, query):
     s3.put_object(Bucket=bucket, Key="k")
-    answer = raw(
+    response = raw(
         "GET" if query == "torrent" else "POST",
         f"/{bucket}/k?{query}",
         body=b"" if query == "torrent" else b"<RestoreRequest><Days>1</Days></RestoreRequest>",
     )
-    assert answer.status in (403, 405, 501)
+    assert response.status in (403, 405, 501)
 
 
 @pytest.mark.parametrize(
     "method, path", [("PATCH", "/{}/k"), ("POST", "/{}/k"), ("PUT", "/"), ("DELETE", "/"), ("TRACE", "/{}")]
 )
 def test_unknown_methods_are_refused(raw, bucket, method, path):
-    answer = raw(method, path.format(bucket))
-    assert answer.status in (400, 405, 411, 412, 501) and answer.headers.get("content-type", "").startswith(
+    response = raw(method, path.format(bucket))
+    assert response.status in (400, 405, 411, 412, 501) and response.headers.get("content-type", "").startswith(
         "application/xml"
-    ), answer.body
+    ), response.body
 
 
 def test_without_a_domain_hosts_do_not_name_buckets(raw, bucket):
@@ -171,8 +171,8 @@ def test_a_percent_encoded_parameter_name_is_refused(raw, s3, versioned):
     private = s3.put_object(Bucket=versioned, Key="k", Body=b"private")["VersionId"]
     s3.put_object(Bucket=versioned, Key="k", Body=b"public", ACL="public-read")
     assert raw("GET", f"/{versioned}/k", user=None).body == b"public"
-    answer = raw("GET", f"/{versioned}/k?%76ersionId={private}", user=None)
-    assert (answer.status, answer.code) == (400, "InvalidURI")
+    response = raw("GET", f"/{versioned}/k?%76ersionId={private}", user=None)
+    assert (response.status, response.code) == (400, "InvalidURI")
 
 
 def test_a_delete_document_must_be_utf8(raw, s3, bucket):
@@ -182,8 +182,8 @@ def test_a_delete_document_must_be_utf8(raw, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     document = b"<Delete><!--\xff--><Object><Key>k</Key></Object></Delete>"
     digest = {"Content-MD5": base64.b64encode(hashlib.md5(document).digest()).decode()}
-    answer = raw("POST", f"/{bucket}?delete", digest, document, user="bob")
-    assert (answer.status, answer.code) == (400, "MalformedXML")
+    response = raw("POST", f"/{bucket}?delete", digest, document, user="bob")
+    assert (response.status, response.code) == (400, "MalformedXML")
     assert body(s3.get_object(Bucket=bucket, Key="k")) == b"x"
 
 
@@ -232,18 +232,18 @@ METHODS = {
 def test_unsupported_methods_of_subresources_are_refused(raw, bucket, key, name):
     for letter, method in {"G": "GET", "P": "PUT", "D": "DELETE", "O": "POST", "-": "PATCH"}.items():
         if letter not in METHODS[key][name]:
-            answer = raw(method, f"/{bucket}{key}?{name}", body=b"<a/>" if method in ("PUT", "POST") else b"")
+            response = raw(method, f"/{bucket}{key}?{name}", body=b"<a/>" if method in ("PUT", "POST") else b"")
             if (key, name, method) == ("/k", "uploads", "GET"):
-                # AWS S3 also answers this case with 400 instead of 405.
-                assert (answer.status, answer.code) == (400, "InvalidRequest")
+                # AWS S3 also responds to this case with 400 instead of 405.
+                assert (response.status, response.code) == (400, "InvalidRequest")
                 continue
-            assert (answer.status, answer.code) == (405, "MethodNotAllowed"), (method, answer.body)
-            assert method not in answer.headers["allow"]
+            assert (response.status, response.code) == (405, "MethodNotAllowed"), (method, response.body)
+            assert method not in response.headers["allow"]
 
 
 def test_a_post_to_a_bucket_must_be_a_form(raw, bucket):
-    answer = raw("POST", f"/{bucket}", body=b"x")
-    assert (answer.status, answer.code) == (412, "PreconditionFailed")
+    response = raw("POST", f"/{bucket}", body=b"x")
+    assert (response.status, response.code) == (412, "PreconditionFailed")
 
 
 @pytest.mark.parametrize(
@@ -263,8 +263,8 @@ def test_a_client_that_keeps_sending_reads_the_refusal(cluster, bucket, path, he
     for _ in range(3):
         connection = http.client.HTTPConnection(endpoint.hostname, endpoint.port, timeout=60)
         connection.request("PUT", path.format(bucket), body=b"x" * (24 << 20), headers=headers)
-        answer = connection.getresponse()
-        assert answer.status == status and b"<Error>" in answer.read()
+        response = connection.getresponse()
+        assert response.status == status and b"<Error>" in response.read()
         connection.close()
 
 
@@ -279,6 +279,6 @@ def test_a_client_that_keeps_sending_reads_the_refusal_of_the_rest_port(cluster)
     ]:
         connection = http.client.HTTPConnection(endpoint.hostname, endpoint.port, timeout=60)
         connection.request("POST", path, body=b"x" * (24 << 20))
-        answer = connection.getresponse()
-        assert answer.status in status and answer.read(), path
+        response = connection.getresponse()
+        assert response.status in status and response.read(), path
         connection.close()

@@ -6,8 +6,8 @@ import pytest
 from conftest import body, headers, refused, status
 
 
-def elements(answer, *names):
-    return tuple(answer.text(name) for name in names)
+def elements(response, *names):
+    return tuple(response.text(name) for name in names)
 
 
 class TestErrors:
@@ -28,8 +28,8 @@ class TestErrors:
         ],
     )
     def test_a_wrong_argument_is_named(self, raw, known, path, name, value):
-        answer = raw("GET", path.format(known))
-        assert (answer.status, *elements(answer, "Code", "ArgumentName", "ArgumentValue")) == (
+        response = raw("GET", path.format(known))
+        assert (response.status, *elements(response, "Code", "ArgumentName", "ArgumentValue")) == (
             400,
             "InvalidArgument",
             name,
@@ -37,22 +37,24 @@ class TestErrors:
         )
 
     def test_a_wrong_header_is_named(self, raw, known):
-        answer = raw("PUT", f"/{known}/copy", {"x-amz-copy-source": f"{known}/k", "x-amz-metadata-directive": "MAYBE"})
-        assert elements(answer, "Message", "ArgumentName", "ArgumentValue") == (
+        response = raw(
+            "PUT", f"/{known}/copy", {"x-amz-copy-source": f"{known}/k", "x-amz-metadata-directive": "MAYBE"}
+        )
+        assert elements(response, "Message", "ArgumentName", "ArgumentValue") == (
             "Unknown metadata directive.",
             "x-amz-metadata-directive",
             "MAYBE",
         )
-        answer = raw("PUT", f"/{known}/k", {"If-None-Match": '"etag"'}, b"x")
-        assert (answer.status, *elements(answer, "Code", "Header")) == (501, "NotImplemented", "If-None-Match")
+        response = raw("PUT", f"/{known}/k", {"If-None-Match": '"etag"'}, b"x")
+        assert (response.status, *elements(response, "Code", "Header")) == (501, "NotImplemented", "If-None-Match")
 
     def test_a_range_beyond_the_object_is_described(self, raw, known):
-        answer = raw("GET", f"/{known}/k", {"Range": "bytes=10-20"})
-        assert elements(answer, "Code", "RangeRequested", "ActualObjectSize") == ("InvalidRange", "bytes=10-20", "10")
+        response = raw("GET", f"/{known}/k", {"Range": "bytes=10-20"})
+        assert elements(response, "Code", "RangeRequested", "ActualObjectSize") == ("InvalidRange", "bytes=10-20", "10")
 
     def test_a_missing_part_is_named(self, raw, known):
-        answer = raw("GET", f"/{known}/k?partNumber=7")
-        assert elements(answer, "Code", "PartNumberRequested", "ActualPartCount") == ("InvalidPartNumber", "7", "1")
+        response = raw("GET", f"/{known}/k?partNumber=7")
+        assert elements(response, "Code", "PartNumberRequested", "ActualPartCount") == ("InvalidPartNumber", "7", "1")
 
     def test_invalid_parts_are_described(self, raw, s3, known):
         upload = s3.create_multipart_upload(Bucket=known, Key="parts")["UploadId"]
@@ -70,8 +72,8 @@ class TestErrors:
             document = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>"
             return raw("POST", f"/{known}/parts?uploadId={upload}", body=document.encode())
 
-        answer = refusal((2, etags[0]), (3, etags[1]))
-        returned = elements(answer, "Code", "ProposedSize", "MinSizeAllowed", "PartNumber", "ETag")
+        response = refusal((2, etags[0]), (3, etags[1]))
+        returned = elements(response, "Code", "ProposedSize", "MinSizeAllowed", "PartNumber", "ETag")
         assert returned == ("EntityTooSmall", "5", "5242880", "2", etags[0])
         assert elements(refusal((9, "abc")), "Code", "UploadId", "PartNumber", "ETag") == (
             "InvalidPart",
@@ -92,19 +94,19 @@ class TestErrors:
 
     def test_an_invalid_tag_is_named(self, raw, known):
         document = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b&amp;c</Value></Tag></TagSet></Tagging>"
-        answer = raw("PUT", f"/{known}/k?tagging", body=document)
-        assert elements(answer, "Code", "TagKey", "TagValue") == ("InvalidTag", "a", "b&c")
+        response = raw("PUT", f"/{known}/k?tagging", body=document)
+        assert elements(response, "Code", "TagKey", "TagValue") == ("InvalidTag", "a", "b&c")
         assert raw("PUT", f"/{known}/k", {"x-amz-tagging": "=b"}, b"x").code == "InvalidArgument"
 
     def test_a_delete_marker_is_described(self, raw, s3, versioned):
         marker = s3.delete_object(Bucket=versioned, Key="k")["VersionId"]
-        answer = raw("GET", f"/{versioned}/k?versionId={marker}")
-        assert elements(answer, "Code", "Method", "ResourceType") == ("MethodNotAllowed", "GET", "DeleteMarker")
+        response = raw("GET", f"/{versioned}/k?versionId={marker}")
+        assert elements(response, "Code", "Method", "ResourceType") == ("MethodNotAllowed", "GET", "DeleteMarker")
 
     def test_details_are_not_sent_as_headers(self, raw, known):
         for method in ("GET", "HEAD"):
-            answer = raw(method, f"/{known}/k?versionId=no-version")
-            assert answer.status == 400 and not [name for name in answer.headers if "detail" in name]
+            response = raw(method, f"/{known}/k?versionId=no-version")
+            assert response.status == 400 and not [name for name in response.headers if "detail" in name]
 
 
 MISPLACED = {"x-amz-copy-source": "bucket/key"}
@@ -156,8 +158,8 @@ MISPLACED = {"x-amz-copy-source": "bucket/key"}
     ],
 )
 def test_contradictory_requests_are_refused(raw, bucket, method, path, named, code, message):
-    answer = raw(method, f"/{bucket}{path}", named)
-    assert (answer.status, answer.code, answer.text("Message")) == (400, code, message)
+    response = raw(method, f"/{bucket}{path}", named)
+    assert (response.status, response.code, response.text("Message")) == (400, code, message)
 
 
 def test_versions_and_markers_are_listed_in_one_order(raw, s3, versioned):
@@ -206,14 +208,14 @@ class TestWhatIsNotOffered:
         assert body(s3.get_object(Bucket=bucket, Key="k")) == b"object"
 
     def test_unsupported_lock_headers_are_refused(self, raw, locked):
-        answer = raw("PUT", f"/{locked}/k", {"x-amz-object-lock-event-hold": "ON"}, b"x")
-        assert (answer.status, answer.code) == (501, "NotImplemented")
+        response = raw("PUT", f"/{locked}/k", {"x-amz-object-lock-event-hold": "ON"}, b"x")
+        assert (response.status, response.code) == (501, "NotImplemented")
 
 
 def test_a_copy_has_no_body(raw, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"object")
-    answer = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": f"{bucket}/k"}, b"bytes that nobody would store")
-    assert (answer.status, answer.code) == (400, "InvalidRequest")
+    response = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": f"{bucket}/k"}, b"bytes that nobody would store")
+    assert (response.status, response.code) == (400, "InvalidRequest")
 
 
 def test_a_bypass_without_object_lock_is_refused(s3, bucket):
@@ -223,17 +225,17 @@ def test_a_bypass_without_object_lock_is_refused(s3, bucket):
 
 @pytest.mark.parametrize("name, allowed", [("acl", "GET, PUT"), ("tagging", "GET, PUT, DELETE"), ("versions", "GET")])
 def test_head_of_a_subresource_is_refused(raw, bucket, name, allowed):
-    answer = raw("HEAD", f"/{bucket}?{name}")
-    assert (answer.status, answer.headers["allow"]) == (405, allowed)
+    response = raw("HEAD", f"/{bucket}?{name}")
+    assert (response.status, response.headers["allow"]) == (405, allowed)
 
 
 @pytest.mark.parametrize("value", ['attachment; filename="Grüße.txt"', 'attachment; filename="日本語.txt"'])
 def test_a_file_name_in_content_disposition_is_kept(raw, s3, bucket, value):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentDisposition=value, ContentType="text/plain")
-    answer = raw("GET", f"/{bucket}/k")
+    response = raw("GET", f"/{bucket}/k")
     assert (
-        answer.headers["content-disposition"].encode("latin-1").decode() == value
-        and answer.headers["content-type"] == "text/plain"
+        response.headers["content-disposition"].encode("latin-1").decode() == value
+        and response.headers["content-type"] == "text/plain"
     )
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")
     assert raw("HEAD", f"/{bucket}/copy").headers["content-disposition"].encode("latin-1").decode() == value
@@ -278,12 +280,12 @@ def test_repeated_metadata_becomes_a_list(s3, bucket, cluster):
 
 def test_an_event_hold_is_refused(raw, s3, locked):
     s3.put_object(Bucket=locked, Key="k")
-    answer = raw("PUT", f"/{locked}/k?retention", body=b"<Retention><EventHold>ON</EventHold></Retention>")
-    assert (answer.status, answer.code) == (501, "NotImplemented")
+    response = raw("PUT", f"/{locked}/k?retention", body=b"<Retention><EventHold>ON</EventHold></Retention>")
+    assert (response.status, response.code) == (501, "NotImplemented")
 
 
 def test_a_copy_names_its_missing_source(raw, bucket):
-    answer = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": f"{bucket}/nothing"})
-    assert elements(answer, "Code", "Key") == ("NoSuchKey", "nothing")
-    answer = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": "nowhere-at-all/nothing"})
-    assert elements(answer, "Code", "BucketName") == ("NoSuchBucket", "nowhere-at-all")
+    response = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": f"{bucket}/nothing"})
+    assert elements(response, "Code", "Key") == ("NoSuchKey", "nothing")
+    response = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": "nowhere-at-all/nothing"})
+    assert elements(response, "Code", "BucketName") == ("NoSuchBucket", "nowhere-at-all")

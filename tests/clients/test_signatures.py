@@ -17,24 +17,24 @@ def thing(s3, bucket):
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
 def test_a_wrong_secret_is_refused(raw, thing, method):
-    answer = raw(method, thing, user=("ANNANNANNANNANNANNAN", "wrong"))
-    assert (answer.status, answer.code) == (403, "SignatureDoesNotMatch")
+    response = raw(method, thing, user=("ANNANNANNANNANNANNAN", "wrong"))
+    assert (response.status, response.code) == (403, "SignatureDoesNotMatch")
 
 
 def test_an_unknown_key_is_refused(raw, thing):
-    answer = raw("GET", thing, user=("NOSUCHKEYNOSUCHKEYXX", "wrong"))
-    assert (answer.status, answer.code) == (403, "InvalidAccessKeyId")
+    response = raw("GET", thing, user=("NOSUCHKEYNOSUCHKEYXX", "wrong"))
+    assert (response.status, response.code) == (403, "InvalidAccessKeyId")
 
 
 def test_a_refused_head_has_a_status_and_no_body(raw, thing):
-    answer = raw("HEAD", thing, user=("ANNANNANNANNANNANNAN", "wrong"))
-    assert (answer.status, answer.body) == (403, b"")
+    response = raw("HEAD", thing, user=("ANNANNANNANNANNANNAN", "wrong"))
+    assert (response.status, response.body) == (403, b"")
 
 
-def test_a_changed_path_is_refused(raw, thing, bucket):
-    answer = raw("GET", thing)
-    assert answer.status == 200
-    answer = raw(
+def test_a_forged_authorization_header_is_refused(raw, thing, bucket):
+    response = raw("GET", thing)
+    assert response.status == 200
+    response = raw(
         "GET",
         thing,
         after={
@@ -42,12 +42,12 @@ def test_a_changed_path_is_refused(raw, thing, bucket):
             + "0" * 64
         },
     )
-    assert answer.status in (400, 403)
+    assert response.status in (400, 403)
 
 
 def test_an_added_amz_header_is_refused(raw, thing):
-    answer = raw("PUT", thing, body=b"x", after={"x-amz-acl": "public-read"})
-    assert (answer.status, answer.code) == (403, "AccessDenied")
+    response = raw("PUT", thing, body=b"x", after={"x-amz-acl": "public-read"})
+    assert (response.status, response.code) == (403, "AccessDenied")
 
 
 @pytest.mark.parametrize(
@@ -65,13 +65,13 @@ def test_an_added_amz_header_is_refused(raw, thing):
     ],
 )
 def test_an_invalid_authorization_is_refused(raw, thing, value, statuses):
-    answer = raw("GET", thing, after={"Authorization": value})
-    assert answer.status in statuses and answer.code in (
+    response = raw("GET", thing, after={"Authorization": value})
+    assert response.status in statuses and response.code in (
         "AccessDenied",
         "InvalidArgument",
         "InvalidRequest",
         "AuthorizationHeaderMalformed",
-    ), answer.body
+    ), response.body
 
 
 @pytest.mark.parametrize(
@@ -88,24 +88,28 @@ def test_a_signature_for_another_scope_is_refused(raw, thing, scope, words):
     day = datetime.datetime.now(datetime.timezone.utc).strftime("%Y%m%d")
     credential = f"Credential={KEYS['ann'][0]}/{scope.format(day=day)}, " if scope else ""
     signed = "SignedHeaders=host;x-amz-content-sha256;x-amz-date"
-    answer = raw("GET", thing, after={"Authorization": f"AWS4-HMAC-SHA256 {credential}{signed}, Signature={'0' * 64}"})
-    assert (answer.status, answer.code) == (400, "AuthorizationHeaderMalformed") and words in answer.text("Message")
+    response = raw(
+        "GET", thing, after={"Authorization": f"AWS4-HMAC-SHA256 {credential}{signed}, Signature={'0' * 64}"}
+    )
+    assert (response.status, response.code) == (400, "AuthorizationHeaderMalformed") and words in response.text(
+        "Message"
+    )
 
 
 def test_anonymous_requests_are_refused(raw, thing):
-    answer = raw("GET", thing, drop=["Authorization"])
-    assert (answer.status, answer.code) == (403, "AccessDenied")
+    response = raw("GET", thing, drop=["Authorization"])
+    assert (response.status, response.code) == (403, "AccessDenied")
 
 
 def test_a_signature_without_a_date_is_refused(raw, thing):
-    answer = raw("GET", thing, drop=["X-Amz-Date"])
-    assert (answer.status, answer.code) == (403, "AccessDenied")
+    response = raw("GET", thing, drop=["X-Amz-Date"])
+    assert (response.status, response.code) == (403, "AccessDenied")
 
 
 @pytest.mark.parametrize("value", ["", "Bad Date", "\x07", "20200101", "-1"])
 def test_an_invalid_date_is_refused(raw, thing, value):
-    answer = raw("GET", thing, after={"X-Amz-Date": value})
-    assert answer.status == 403, answer.body
+    response = raw("GET", thing, after={"X-Amz-Date": value})
+    assert response.status == 403, response.body
 
 
 @pytest.mark.parametrize(
@@ -122,8 +126,8 @@ def test_a_wrong_clock_is_refused(cluster, raw, thing, monkeypatch, shift):
 
     moment = datetime.datetime.now(datetime.timezone.utc) + shift
     monkeypatch.setattr(botocore.auth, "get_current_datetime", lambda *_, **__: moment.replace(tzinfo=None))
-    answer = raw("GET", thing)
-    assert (answer.status, answer.code) == (403, "RequestTimeTooSkewed")
+    response = raw("GET", thing)
+    assert (response.status, response.code) == (403, "RequestTimeTooSkewed")
 
 
 def test_any_region_is_accepted(clients, thing, cluster):
@@ -161,8 +165,8 @@ class TestPresigned:
 
     def test_response_overrides(self, s3, thing, bucket):
         parsed = urllib.parse.urlsplit(self.url(s3, Bucket=bucket, Key="k", ResponseContentType="text/z"))
-        with urllib.request.urlopen(parsed.geturl()) as answer:
-            assert answer.headers["content-type"] == "text/z"
+        with urllib.request.urlopen(parsed.geturl()) as response:
+            assert response.headers["content-type"] == "text/z"
 
     def test_a_signed_content_type(self, s3, bucket):
         url = self.url(s3, "put_object", Bucket=bucket, Key="k", ContentType="text/plain")
@@ -188,8 +192,8 @@ class TestPresigned:
         for condition in ("If-None-Match=*", "if-none-match=%2A", "If-Match=%22other%22"):
             # The headers in `own` are added after signing, so they must not override the signed condition.
             for own in ({}, {"If-None-Match": '"other"'}, {"If-Match": etag}):
-                answer = raw("PUT", f"/{bucket}/k?{condition}", body=b"second", presign=60, after=own)
-                assert answer.status in (400, 412, 501), (condition, own, answer.body)
+                response = raw("PUT", f"/{bucket}/k?{condition}", body=b"second", presign=60, after=own)
+                assert response.status in (400, 412, 501), (condition, own, response.body)
                 assert body(s3.get_object(Bucket=bucket, Key="k")) == b"first", (condition, own)
         assert raw("PUT", f"/{bucket}/k?If-None-Match=*", body=b"second", presign=60).code == "PreconditionFailed"
         assert raw("PUT", f"/{bucket}/new?If-None-Match=*", body=b"first", presign=60).status == 200
@@ -253,14 +257,18 @@ class TestPresigned:
 
         moment = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(seconds=120)
         monkeypatch.setattr(botocore.auth, "get_current_datetime", lambda *_, **__: moment.replace(tzinfo=None))
-        answer = raw("GET", thing, presign=60)
-        assert (answer.status, answer.code, answer.text("Message")) == (403, "AccessDenied", "Request has expired")
+        response = raw("GET", thing, presign=60)
+        assert (response.status, response.code, response.text("Message")) == (
+            403,
+            "AccessDenied",
+            "Request has expired",
+        )
         assert raw("GET", thing, presign=600).status == 200
 
     @pytest.mark.parametrize("expires", [604801, 0, -7, 10**12])
     def test_an_invalid_expiry_is_refused(self, raw, thing, expires):
-        answer = raw("GET", thing, presign=expires)
-        assert answer.status in (400, 403) and answer.code in ("AuthorizationQueryParametersError", "AccessDenied")
+        response = raw("GET", thing, presign=expires)
+        assert response.status in (400, 403) and response.code in ("AuthorizationQueryParametersError", "AccessDenied")
 
     def test_a_changed_method_key_or_query_is_refused(self, s3, thing, bucket):
         s3.put_object(Bucket=bucket, Key="other", Body=b"secret")
@@ -287,8 +295,8 @@ class TestPresigned:
 def test_an_invalid_signature_does_not_reveal_what_exists(raw, thing, bucket):
     wrong = ("ANNANNANNANNANNANNAN", "wrong")
     seen = {
-        (answer.status, answer.code)
-        for answer in (
+        (response.status, response.code)
+        for response in (
             raw("GET", thing, user=wrong),
             raw("GET", f"/{bucket}/nothing", user=wrong),
             raw("GET", f"/{fresh_name()}/nothing", user=wrong),
@@ -297,8 +305,8 @@ def test_an_invalid_signature_does_not_reveal_what_exists(raw, thing, bucket):
     assert seen == {(403, "SignatureDoesNotMatch")}
 
 
-def test_missing_objects_are_hidden_from_callers_who_may_not_list(bob, nobody, thing, bucket):
-    for client in (bob, nobody):
+def test_missing_objects_are_hidden_from_callers_who_may_not_list(bob, anonymous, thing, bucket):
+    for client in (bob, anonymous):
         for key in ("k", "nothing"):
             with refused(403, "AccessDenied"):
                 client.get_object(Bucket=bucket, Key=key)
@@ -309,8 +317,8 @@ def test_missing_objects_are_hidden_from_callers_who_may_not_list(bob, nobody, t
 def test_a_signature_may_use_the_date_header(raw, thing):
     import email.utils
 
-    answer = raw("GET", thing, {"Date": email.utils.formatdate(usegmt=True)})
-    assert answer.status == 200 and answer.body == b"bytes"
+    response = raw("GET", thing, {"Date": email.utils.formatdate(usegmt=True)})
+    assert response.status == 200 and response.body == b"bytes"
     assert (
         raw(
             "GET", thing, {"Date": email.utils.formatdate(usegmt=True)}, after={"Date": "Sat, 01 Jan 2000 00:00:00 GMT"}

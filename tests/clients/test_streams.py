@@ -85,8 +85,8 @@ CRC32 = ("x-amz-checksum-crc32", base64.b64encode(binascii.crc32(b"".join(CHUNKS
 
 @pytest.mark.parametrize("trailer", [None, CRC32])
 def test_chunks_become_the_object(raw, s3, bucket, trailer):
-    answer = SignedStream(raw, f"/{bucket}/k", CHUNKS, trailer).send()
-    assert answer.status == 200, answer.body
+    response = SignedStream(raw, f"/{bucket}/k", CHUNKS, trailer).send()
+    assert response.status == 200, response.body
     got = s3.get_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
     assert body(got) == b"".join(CHUNKS) and not got.get("ContentEncoding")
     if trailer:
@@ -111,19 +111,19 @@ def test_an_empty_stream(raw, s3, bucket):
     ],
 )
 def test_a_changed_stream_is_refused(raw, s3, bucket, change, statuses):
-    answer = SignedStream(raw, f"/{bucket}/k", CHUNKS).send(change)
-    assert answer.status in statuses, answer.body
+    response = SignedStream(raw, f"/{bucket}/k", CHUNKS).send(change)
+    assert response.status in statuses, response.body
     with refused(404):
         s3.head_object(Bucket=bucket, Key="k")
 
 
 def test_a_changed_trailer_is_refused(raw, s3, bucket):
     wrong = SignedStream(raw, f"/{bucket}/k", CHUNKS, ("x-amz-checksum-crc32", "AAAAAA=="))
-    answer = wrong.send()
-    assert (answer.status, answer.code) == (400, "BadDigest")
+    response = wrong.send()
+    assert (response.status, response.code) == (400, "BadDigest")
     changed = SignedStream(raw, f"/{bucket}/k", CHUNKS, CRC32)
-    answer = changed.send(lambda document: document.replace(CRC32[1].encode(), b"AAAAAA=="))
-    assert answer.status in (400, 403)
+    response = changed.send(lambda document: document.replace(CRC32[1].encode(), b"AAAAAA=="))
+    assert response.status in (400, 403)
     with refused(404):
         s3.head_object(Bucket=bucket, Key="k")
 
@@ -172,7 +172,7 @@ def over_http2(raw):
         for name, value in named.items():
             words += ["-H", f"{name}: {value}" if value else f"{name}:"]
         done = subprocess.run(words, input=content, capture_output=True, timeout=60)
-        answer, version, status = (
+        response, version, status = (
             done.stdout.rsplit(None, 2)[-3:] if done.stdout.count(b" ") > 1 else (b"", *done.stdout.split())
         )
         assert version == b"2", (done.stdout, done.stderr)
@@ -209,9 +209,9 @@ def test_non_ascii_headers_are_kept(raw, s3, bucket, form, http2):
             if "trailer" in form
             else None
         )
-        answer = SignedStream(raw, path, [b"bytes"], trailer, more=texts).send(send=send)
+        response = SignedStream(raw, path, [b"bytes"], trailer, more=texts).send(send=send)
     elif form.startswith("anonymous"):
-        answer = (
+        response = (
             send("PUT", path, {**texts, **UNSIGNED}, UNSIGNED_BODY)
             if "trailer" in form
             else send("PUT", path, texts, b"bytes")
@@ -224,10 +224,10 @@ def test_non_ascii_headers_are_kept(raw, s3, bucket, form, http2):
         }[form]
         signed = botocore.awsrequest.AWSRequest("PUT", raw.endpoint("dc-a") + path, headers={**texts, **more})
         Signer(botocore.credentials.Credentials(*KEYS["ann"]), "s3", "dc-a").add_auth(signed)
-        answer = send(
+        response = send(
             "PUT", path, dict(signed.headers.items()), UNSIGNED_BODY if form == "unsigned trailer" else b"bytes"
         )
-    assert answer.status == 200, answer.body
+    assert response.status == 200, response.body
     got = raw("GET", path)
     seen = {name: got.headers[name.lower()].encode("latin-1").decode() for name in TEXTS}
     metadata = email.header.make_header(email.header.decode_header(seen.pop("x-amz-meta-name")))
@@ -249,8 +249,8 @@ def test_non_ascii_headers_are_kept(raw, s3, bucket, form, http2):
 )
 def test_a_changed_anonymous_stream_is_refused(raw, s3, bucket, change, code):
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
-    answer = raw.send("PUT", f"/{bucket}/k", UNSIGNED, change(UNSIGNED_BODY))
-    assert (answer.status, answer.code) == (400, code)
+    response = raw.send("PUT", f"/{bucket}/k", UNSIGNED, change(UNSIGNED_BODY))
+    assert (response.status, response.code) == (400, code)
     with refused(404):
         s3.head_object(Bucket=bucket, Key="k")
 

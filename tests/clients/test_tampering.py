@@ -73,8 +73,8 @@ def exchange(endpoint, method, target, headers, content):
         for name, value in [*headers, ("Content-Length", str(len(content)))]:
             connection.putheader(name, value)
         connection.endheaders(content or None)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
+        response = connection.getresponse()
+        return response.status, response.read()
     finally:
         connection.close()
 
@@ -146,7 +146,7 @@ def tampered(form, target, headers, bucket, choice):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_a_changed_request_is_refused(raw, s3, nobody, bucket, form):
+def test_a_changed_request_is_refused(raw, s3, anonymous, bucket, form):
     seed = int(os.environ.get("TAMPER_SEED") or random.SystemRandom().randrange(2**32))
     print(f"TAMPER_SEED={seed}")
     choice, endpoint = random.Random(seed).choice, raw.endpoint("dc-a")
@@ -176,9 +176,9 @@ def test_a_changed_request_is_refused(raw, s3, nobody, bucket, form):
             headers["Content-MD5"] = base64.b64encode(hashlib.md5(content).digest()).decode()
         target, sent = signed(form, method, f"{endpoint}/{bucket}{path}", headers, content)
         way, changed, left = tampered(form, target, sent, bucket, choice)
-        status, answer = exchange(endpoint, method, changed, left, content)
-        returned = f"TAMPER_SEED={seed} {form}, {way}: {method} {changed} {left}: {status} {answer[:300]}"
-        assert 400 <= status < 500 and SECRET not in answer, returned
+        status, response = exchange(endpoint, method, changed, left, content)
+        returned = f"TAMPER_SEED={seed} {form}, {way}: {method} {changed} {left}: {status} {response[:300]}"
+        assert 400 <= status < 500 and SECRET not in response, returned
         assert state() == before, returned
     assert body(s3.get_object(Bucket=bucket, Key="secret")) == SECRET
 
@@ -194,7 +194,7 @@ def test_header_names_are_case_insensitive(raw, s3, bucket, form):
         headers = {name: value.format(bucket=bucket) for name, value in headers.items()}
         target, sent = signed(form, method, f"{endpoint}/{bucket}{path}", headers, content)
         for change in (str.upper, str.title, str.lower):
-            status, answer = exchange(
+            status, response = exchange(
                 endpoint, method, target, [(change(name), value) for name, value in sent], content
             )
-            assert status < 300, (form, method, target, answer)
+            assert status < 300, (form, method, target, response)

@@ -10,12 +10,12 @@ def put(s3, bucket, data, key="k", **more):
     return s3.put_object(Bucket=bucket, Key=key, Body=data, **more)["VersionId"]
 
 
-def versions(answer):
-    return [(entry["Key"], entry["VersionId"], entry["IsLatest"]) for entry in answer.get("Versions", [])]
+def versions(response):
+    return [(entry["Key"], entry["VersionId"], entry["IsLatest"]) for entry in response.get("Versions", [])]
 
 
-def markers(answer):
-    return [(entry["Key"], entry["VersionId"], entry["IsLatest"]) for entry in answer.get("DeleteMarkers", [])]
+def markers(response):
+    return [(entry["Key"], entry["VersionId"], entry["IsLatest"]) for entry in response.get("DeleteMarkers", [])]
 
 
 def suspend(s3, bucket):
@@ -45,8 +45,8 @@ def test_a_delete_leaves_a_marker(s3, versioned):
     with refused(404):
         s3.head_object(Bucket=versioned, Key="k")
     assert body(s3.get_object(Bucket=versioned, Key="k", VersionId=version)) == b"1"
-    answer = s3.list_object_versions(Bucket=versioned)
-    assert versions(answer) == [("k", version, False)] and markers(answer) == [("k", deleted["VersionId"], True)]
+    response = s3.list_object_versions(Bucket=versioned)
+    assert versions(response) == [("k", version, False)] and markers(response) == [("k", deleted["VersionId"], True)]
     assert "Contents" not in s3.list_objects(Bucket=versioned)
 
 
@@ -63,15 +63,15 @@ def test_a_delete_marker_is_not_an_object(s3, versioned):
 def test_deleting_a_delete_marker_restores_the_object(s3, versioned):
     put(s3, versioned, b"1")
     marker = s3.delete_object(Bucket=versioned, Key="k")["VersionId"]
-    answer = s3.delete_object(Bucket=versioned, Key="k", VersionId=marker)
-    assert answer["DeleteMarker"] is True and answer["VersionId"] == marker
+    response = s3.delete_object(Bucket=versioned, Key="k", VersionId=marker)
+    assert response["DeleteMarker"] is True and response["VersionId"] == marker
     assert body(s3.get_object(Bucket=versioned, Key="k")) == b"1"
 
 
 def test_a_deleted_version_is_removed(s3, versioned):
     first, second = put(s3, versioned, b"1"), put(s3, versioned, b"2")
-    answer = s3.delete_object(Bucket=versioned, Key="k", VersionId=second)
-    assert answer["VersionId"] == second and "DeleteMarker" not in answer
+    response = s3.delete_object(Bucket=versioned, Key="k", VersionId=second)
+    assert response["VersionId"] == second and "DeleteMarker" not in response
     with refused(404, "NoSuchVersion"):
         s3.get_object(Bucket=versioned, Key="k", VersionId=second)
     assert body(s3.get_object(Bucket=versioned, Key="k")) == b"1"
@@ -92,13 +92,13 @@ def test_an_invalid_version_id_is_refused(s3, versioned, version):
     put(s3, versioned, b"1")
     with pytest.raises(s3.exceptions.ClientError) as caught:
         s3.get_object(Bucket=versioned, Key="k", VersionId=version)
-    answer = caught.value.response
-    assert (status(answer), answer["Error"]["Code"]) in [(400, "InvalidArgument"), (404, "NoSuchVersion")]
+    response = caught.value.response
+    assert (status(response), response["Error"]["Code"]) in [(400, "InvalidArgument"), (404, "NoSuchVersion")]
 
 
 def test_an_empty_version_id_is_refused(raw, versioned):
-    answer = raw("GET", f"/{versioned}/k?versionId=")
-    assert (answer.status, answer.code) == (400, "InvalidArgument")
+    response = raw("GET", f"/{versioned}/k?versionId=")
+    assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 class TestNull:
@@ -136,8 +136,8 @@ class TestNull:
         s3.put_object(Bucket=versioned, Key="k", Body=b"2")
         deleted = s3.delete_object(Bucket=versioned, Key="k")
         assert (deleted["DeleteMarker"], deleted["VersionId"]) == (True, "null")
-        answer = s3.list_object_versions(Bucket=versioned)
-        assert versions(answer) == [("k", version, False)] and markers(answer) == [("k", "null", True)]
+        response = s3.list_object_versions(Bucket=versioned)
+        assert versions(response) == [("k", version, False)] and markers(response) == [("k", "null", True)]
         s3.delete_object(Bucket=versioned, Key="k", VersionId="null")
         assert body(s3.get_object(Bucket=versioned, Key="k")) == b"1"
 
@@ -165,21 +165,21 @@ class Model:
             self.rows[key].insert(0, (version, data))
 
     def put(self, key, data):
-        answer = self.s3.put_object(Bucket=self.bucket, Key=key, Body=data)
-        assert ("VersionId" in answer) == (self.state == "Enabled")
-        self.add(key, answer.get("VersionId"), data)
+        response = self.s3.put_object(Bucket=self.bucket, Key=key, Body=data)
+        assert ("VersionId" in response) == (self.state == "Enabled")
+        self.add(key, response.get("VersionId"), data)
 
     def delete(self, key, _):
-        answer = self.s3.delete_object(Bucket=self.bucket, Key=key)
-        assert answer.get("DeleteMarker", False) == (self.state != "Off")
-        self.add(key, answer.get("VersionId"), None)
+        response = self.s3.delete_object(Bucket=self.bucket, Key=key)
+        assert response.get("DeleteMarker", False) == (self.state != "Off")
+        self.add(key, response.get("VersionId"), None)
 
     def remove(self, key, data):
         if not self.rows[key]:
             return
         version, removed = self.rows[key].pop(int(data) % len(self.rows[key]))
-        answer = self.s3.delete_object(Bucket=self.bucket, Key=key, VersionId=version)
-        assert answer.get("DeleteMarker", False) == (removed is None)
+        response = self.s3.delete_object(Bucket=self.bucket, Key=key, VersionId=version)
+        assert response.get("DeleteMarker", False) == (removed is None)
 
     def switch(self, _, data):
         self.state = "Enabled" if int(data) % 2 else "Suspended"
@@ -213,20 +213,20 @@ def test_any_order_of_writes_deletes_and_switches(s3, bucket, seed):
 class TestDeleteObjects:
     def test_versions_and_markers(self, s3, versioned):
         first, second = put(s3, versioned, b"1"), put(s3, versioned, b"2")
-        answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": first}]})
-        assert answer["Deleted"] == [{"Key": "k", "VersionId": first}]
-        answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k"}]})["Deleted"][0]
-        marker = answer["DeleteMarkerVersionId"]
-        assert answer["DeleteMarker"] is True and "VersionId" not in answer
-        answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": marker}]})[
+        response = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": first}]})
+        assert response["Deleted"] == [{"Key": "k", "VersionId": first}]
+        response = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k"}]})["Deleted"][0]
+        marker = response["DeleteMarkerVersionId"]
+        assert response["DeleteMarker"] is True and "VersionId" not in response
+        response = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": marker}]})[
             "Deleted"
         ][0]
-        assert answer == {"Key": "k", "VersionId": marker, "DeleteMarker": True, "DeleteMarkerVersionId": marker}
+        assert response == {"Key": "k", "VersionId": marker, "DeleteMarker": True, "DeleteMarkerVersionId": marker}
         assert body(s3.get_object(Bucket=versioned, Key="k", VersionId=second)) == b"2"
 
     def test_an_unknown_version_is_reported(self, s3, versioned):
-        answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": "nonsense"}]})
-        assert answer["Errors"][0]["Code"] in ("NoSuchVersion", "InvalidArgument")
+        response = s3.delete_objects(Bucket=versioned, Delete={"Objects": [{"Key": "k", "VersionId": "nonsense"}]})
+        assert response["Errors"][0]["Code"] in ("NoSuchVersion", "InvalidArgument")
 
 
 class TestListing:
@@ -258,20 +258,20 @@ class TestListing:
 
     def test_a_key_marker_alone_skips_the_key(self, s3, several):
         bucket, ids = several
-        answer = s3.list_object_versions(Bucket=bucket, KeyMarker="b/1")
-        assert [key for key, _, _ in versions(answer)] == ["b/2", "b/2", "c", "c"] and answer["KeyMarker"] == "b/1"
+        response = s3.list_object_versions(Bucket=bucket, KeyMarker="b/1")
+        assert [key for key, _, _ in versions(response)] == ["b/2", "b/2", "c", "c"] and response["KeyMarker"] == "b/1"
 
     def test_a_version_marker_needs_a_key_marker(self, raw, several):
-        answer = raw("GET", f"/{several[0]}?versions&version-id-marker=null")
-        assert (answer.status, answer.code) == (400, "InvalidArgument")
+        response = raw("GET", f"/{several[0]}?versions&version-id-marker=null")
+        assert (response.status, response.code) == (400, "InvalidArgument")
 
     def test_prefix_and_delimiter(self, s3, several):
         bucket, ids = several
-        answer = s3.list_object_versions(Bucket=bucket, Delimiter="/")
-        assert [key for key, _, _ in versions(answer)] == ["a", "a", "c", "c"]
-        assert [entry["Prefix"] for entry in answer["CommonPrefixes"]] == ["b/"]
-        answer = s3.list_object_versions(Bucket=bucket, Prefix="b/")
-        assert [key for key, _, _ in versions(answer)] == ["b/1", "b/1", "b/2", "b/2"]
+        response = s3.list_object_versions(Bucket=bucket, Delimiter="/")
+        assert [key for key, _, _ in versions(response)] == ["a", "a", "c", "c"]
+        assert [entry["Prefix"] for entry in response["CommonPrefixes"]] == ["b/"]
+        response = s3.list_object_versions(Bucket=bucket, Prefix="b/")
+        assert [key for key, _, _ in versions(response)] == ["b/1", "b/1", "b/2", "b/2"]
 
     def test_pages_with_a_delimiter(self, s3, several):
         bucket, ids = several
@@ -303,8 +303,8 @@ def test_tags_of_a_version(s3, versioned):
     first = put(s3, versioned, b"1", Tagging="v=1")
     second = put(s3, versioned, b"2", Tagging="v=2")
     for version, value in ((first, "1"), (second, "2")):
-        answer = s3.get_object_tagging(Bucket=versioned, Key="k", VersionId=version)
-        assert answer["TagSet"] == [{"Key": "v", "Value": value}] and answer["VersionId"] == version
+        response = s3.get_object_tagging(Bucket=versioned, Key="k", VersionId=version)
+        assert response["TagSet"] == [{"Key": "v", "Value": value}] and response["VersionId"] == version
     s3.put_object_tagging(Bucket=versioned, Key="k", VersionId=first, Tagging={"TagSet": [{"Key": "v", "Value": "3"}]})
     assert s3.get_object_tagging(Bucket=versioned, Key="k", VersionId=first)["TagSet"][0]["Value"] == "3"
     assert s3.get_object_tagging(Bucket=versioned, Key="k")["TagSet"][0]["Value"] == "2"

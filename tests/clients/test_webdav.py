@@ -20,8 +20,8 @@ def dav(cluster, method, path, body=None, user="ann", headers=None):
     token = base64.b64encode(f"{access_key}:{secret_key}".encode()).decode()
     connection = http.client.HTTPConnection(urlsplit(rest_of(cluster)).netloc, timeout=60)
     connection.request(method, path, body, {"Authorization": f"Basic {token}", **(headers or {})})
-    answer = connection.getresponse()
-    return answer.status, answer.read()
+    response = connection.getresponse()
+    return response.status, response.read()
 
 
 @pytest.fixture
@@ -73,9 +73,9 @@ def test_users_have_their_permissions(cluster, folder):
     connection = http.client.HTTPConnection(urlsplit(rest_of(cluster)).netloc, timeout=60)
     for headers in ({}, {"Authorization": "Basic " + base64.b64encode(b"nobody:wrong").decode()}):
         connection.request("PROPFIND", f"/dav/{folder}/", headers=headers)
-        answer = connection.getresponse()
-        answer.read()
-        assert answer.status == 401 and answer.headers["WWW-Authenticate"].startswith("Basic")
+        response = connection.getresponse()
+        response.read()
+        assert response.status == 401 and response.headers["WWW-Authenticate"].startswith("Basic")
 
 
 def test_litmus(cluster, folder, tmp_path):

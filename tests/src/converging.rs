@@ -27,18 +27,18 @@ const WAIT_TIMEOUT: &str = "5s";
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Waits until every write that `origins` have acknowledged has reached `destinations`, and returns how long that took.
-/// `asked` is the datacenter that runs the wait.
+/// `via` is the datacenter that runs the wait.
 ///
 /// # Errors
 /// The writes did not arrive within `CONVERGE_DEADLINE`.
-pub async fn replicate(cluster: &Cluster, asked: &str, origins: &[&str], destinations: &[&str]) -> Result<Duration> {
+pub async fn replicate(cluster: &Cluster, via: &str, origins: &[&str], destinations: &[&str]) -> Result<Duration> {
     let (origins, destinations) = (origins.join(","), destinations.join(","));
     let words = ["replication", "wait", "--until", "now", "--from", &origins, "--in", &destinations];
     let words = [&words[..], &["--timeout", WAIT_TIMEOUT]].concat();
     let began = Instant::now();
     loop {
         // The command fails while a link that was just healed is still marked as down, so retry it.
-        let output = command_at(cluster, asked, &words).await?;
+        let output = command_at(cluster, via, &words).await?;
         if output.status.success() {
             return Ok(began.elapsed());
         }
@@ -59,19 +59,19 @@ pub async fn served(traffic: &Traffic, journal: &Journal, more: u64) -> Result<(
     wait_until(&format!("{more} responses"), NOTICE_DEADLINE, served).await
 }
 
-/// Polls the status of the datacenter `asked` until `expected` returns true, or a client has found a fault.
+/// Polls the status of the datacenter `via` until `expected` returns true, or a client has found a fault.
 ///
 /// # Errors
 /// `expected` was not true within `NOTICE_DEADLINE`. The error contains the last status.
 pub async fn shown(
     cluster: &Cluster,
-    asked: &str,
+    via: &str,
     traffic: &Traffic,
     expected: impl Fn(&ReplicationScreen) -> Result<bool>,
 ) -> Result<ReplicationScreen> {
     let until = Instant::now() + NOTICE_DEADLINE;
     loop {
-        let screen = ReplicationScreen::of(cluster, asked).await?;
+        let screen = ReplicationScreen::of(cluster, via).await?;
         if traffic.has_failed() || expected(&screen)? {
             return Ok(screen);
         }
@@ -129,13 +129,13 @@ pub async fn converge(cluster: &Cluster, bucket: &'static str, journal: &Journal
 /// A datacenter did not become healthy in time. The error contains its last status.
 pub async fn contented(cluster: &Cluster) -> Result<Vec<ReplicationScreen>> {
     let mut screens = Vec::new();
-    for asked in cluster.datacenters() {
+    for via in cluster.datacenters() {
         let mut last = None;
         let content = async || {
-            last = ReplicationScreen::of(cluster, &asked).await.ok();
+            last = ReplicationScreen::of(cluster, &via).await.ok();
             last.as_ref().is_some_and(|screen| screen.verdict() == "ok")
         };
-        let waited = wait_until(&format!("status in {asked} being ok"), CONVERGE_DEADLINE, content).await;
+        let waited = wait_until(&format!("status in {via} being ok"), CONVERGE_DEADLINE, content).await;
         let screen = last.context("no status")?;
         waited.with_context(|| screen.to_string())?;
         screens.push(screen);

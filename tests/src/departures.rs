@@ -10,13 +10,13 @@ use crate::{Cluster, command_at};
 /// How long the command and its repetitions may take on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(180);
 
-/// Runs `dc forget` in the datacenter `asked`, and returns its JSON output for the last of the `lost` datacenters. The
+/// Runs `dc forget` in the datacenter `via`, and returns its JSON output for the last of the `lost` datacenters. The
 /// command refuses while a lost datacenter still counts as reachable, so it is retried. It writes the lists of lost
 /// writes to `NAME-lost.jsonl` in the cluster's directory.
 ///
 /// # Errors
 /// The command fails for another reason, or does not end.
-pub async fn forget(cluster: &Cluster, asked: &str, lost: &[&str]) -> Result<Value> {
+pub async fn forget(cluster: &Cluster, via: &str, lost: &[&str]) -> Result<Value> {
     let report = match lost {
         [only] => cluster.directory().join(format!("{only}-lost.jsonl")),
         _ => cluster.directory().to_owned(),
@@ -25,7 +25,7 @@ pub async fn forget(cluster: &Cluster, asked: &str, lost: &[&str]) -> Result<Val
     let words = [&["dc", "forget", "--lost", "--json", "--report", report], lost].concat();
     let until = Instant::now() + DEADLINE;
     loop {
-        let output = tokio::time::timeout(DEADLINE, command_at(cluster, asked, &words)).await;
+        let output = tokio::time::timeout(DEADLINE, command_at(cluster, via, &words)).await;
         let output = output.context("dc forget timed out")??;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.success() {

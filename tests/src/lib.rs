@@ -61,5 +61,5 @@ pub use row_fault::{RowFault, spoil_row};
 pub use s3::{HttpResponse, S3, object_path};
 pub use slow_clients::{SlowClients, SlowRequest};
 pub use stepped_clock::SteppedClock;
-pub use sync_fault::{SyncAnswer, SyncFault, files_ending};
+pub use sync_fault::{SyncFault, SyncResponse, files_ending};
 pub use traffic::{Journal, Traffic, TrafficPlan};

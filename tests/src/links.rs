@@ -42,15 +42,15 @@ impl LinkedCluster {
         let mut cluster = Cluster::create(options)?;
         prepare(&cluster)?;
         let mut links = BTreeMap::new();
-        for asking in cluster.datacenters() {
-            let path = cluster.node_directory(&asking).join("node.toml");
+        for caller in cluster.datacenters() {
+            let path = cluster.node_directory(&caller).join("node.toml");
             let mut file = read_node_file(&path)?;
             for datacenter in tables(&mut file, "datacenter")? {
-                let asked = text(datacenter, "name")?;
-                if asked == asking {
+                let callee = text(datacenter, "name")?;
+                if callee == caller {
                     continue;
                 }
-                let proxies: &mut Vec<LinkProxy> = links.entry((asking.clone(), asked)).or_default();
+                let proxies: &mut Vec<LinkProxy> = links.entry((caller.clone(), callee)).or_default();
                 for node in tables(datacenter, "node")? {
                     for plane in CROSSING {
                         let proxy = LinkProxy::start(text(node, plane)?.parse()?).await?;
@@ -65,20 +65,20 @@ impl LinkedCluster {
         Ok(Self { cluster, links })
     }
 
-    /// The links for requests from `asking` to `asked`.
-    pub fn asks(&self, asking: &str, asked: &str) -> impl Iterator<Item = &LinkControl> {
-        let proxies = self.links.get(&(asking.to_owned(), asked.to_owned()));
+    /// The links for requests from `caller` to `callee`.
+    pub fn request_links(&self, caller: &str, callee: &str) -> impl Iterator<Item = &LinkControl> {
+        let proxies = self.links.get(&(caller.to_owned(), callee.to_owned()));
         proxies.expect("two datacenters of this cluster").iter().map(LinkProxy::control)
     }
 
     /// All links between two datacenters, in both directions.
     pub fn between(&self, one: &str, other: &str) -> impl Iterator<Item = &LinkControl> {
-        self.asks(one, other).chain(self.asks(other, one))
+        self.request_links(one, other).chain(self.request_links(other, one))
     }
 
     /// All links that begin or end at a datacenter.
     pub fn around(&self, datacenter: &str) -> impl Iterator<Item = &LinkControl> {
-        let touches = move |(asking, asked): &(String, String)| asking == datacenter || asked == datacenter;
+        let touches = move |(caller, callee): &(String, String)| caller == datacenter || callee == datacenter;
         self.links
             .iter()
             .filter(move |(pair, _)| touches(pair))
@@ -92,8 +92,8 @@ impl LinkedCluster {
 
     /// Drops every byte that one datacenter sends to another, in requests and responses.
     pub fn lose(&self, from: &str, to: &str) {
-        self.asks(from, to).for_each(|link| link.set_flow(Direction::Forward, Flow::Lost));
-        self.asks(to, from).for_each(|link| link.set_flow(Direction::Backward, Flow::Lost));
+        self.request_links(from, to).for_each(|link| link.set_flow(Direction::Forward, Flow::Lost));
+        self.request_links(to, from).for_each(|link| link.set_flow(Direction::Backward, Flow::Lost));
     }
 
     pub fn heal(&self) {
@@ -112,17 +112,17 @@ impl NodeLinks {
     /// No port is available, or a configuration can't be changed.
     pub async fn around(cluster: &Cluster, node: &str) -> Result<Self> {
         let mut proxies = Vec::new();
-        for asking in cluster.nodes() {
-            let path = cluster.node_directory(&asking).join("node.toml");
+        for caller in cluster.nodes() {
+            let path = cluster.node_directory(&caller).join("node.toml");
             let mut file = read_node_file(&path)?;
             for datacenter in tables(&mut file, "datacenter")? {
                 let nodes: Vec<&mut toml::Table> = tables(datacenter, "node")?.collect();
                 let names = nodes.iter().map(|entry| text(entry, "name")).collect::<Result<Vec<_>>>()?;
-                if !names.iter().any(|name| name == node) || !names.contains(&asking) {
+                if !names.iter().any(|name| name == node) || !names.contains(&caller) {
                     continue;
                 }
                 // A node's own entry is left unchanged, because the node listens on those addresses.
-                let crosses = |name: &str| name != asking && (name == node || asking == node);
+                let crosses = |name: &str| name != caller && (name == node || caller == node);
                 for (entry, _) in nodes.into_iter().zip(names).filter(|(_, name)| crosses(name)) {
                     for plane in CROSSING {
                         let proxy = LinkProxy::start(text(entry, plane)?.parse()?).await?;

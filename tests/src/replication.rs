@@ -56,9 +56,9 @@ impl ReplicationScreen {
     ///
     /// # Errors
     /// It does not respond.
-    pub async fn of(cluster: &Cluster, asked: &str) -> Result<Self> {
-        let output = command_at(cluster, asked, &["replication", "status", "--json"]).await?;
-        let said = || format!("status of {asked}: {}", String::from_utf8_lossy(&output.stderr));
+    pub async fn of(cluster: &Cluster, via: &str) -> Result<Self> {
+        let output = command_at(cluster, via, &["replication", "status", "--json"]).await?;
+        let said = || format!("status of {via}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(Self(serde_json::from_slice(&output.stdout).with_context(said)?))
     }
 
@@ -123,10 +123,10 @@ impl std::fmt::Display for ReplicationScreen {
 ///
 /// # Errors
 /// The command can't be started. A command that starts and then fails is not an error: check its `Output`.
-pub async fn command_at(cluster: &Cluster, asked: &str, words: &[&str]) -> Result<Output> {
+pub async fn command_at(cluster: &Cluster, via: &str, words: &[&str]) -> Result<Output> {
     let (access_key, secret_key) = cluster.keys();
     let mut command = tokio::process::Command::new(program());
-    command.args(words).arg("--endpoint").arg(cluster.rest(asked)).kill_on_drop(true);
+    command.args(words).arg("--endpoint").arg(cluster.rest(via)).kill_on_drop(true);
     command.env("MERIDIAN_ACCESS_KEY", access_key).env("MERIDIAN_SECRET_KEY", secret_key);
     command.output().await.context("run meridian")
 }

@@ -197,8 +197,8 @@ impl Rivalry {
         let is_get = method == Method::GET;
         let response = s3.call(method, path, &[], body).await.with_context(|| what.clone())?;
         let latency = sent.elapsed();
-        let is_answer = response.status.is_success() || is_get && response.status == StatusCode::NOT_FOUND;
-        if !is_answer {
+        let is_definite = response.status.is_success() || is_get && response.status == StatusCode::NOT_FOUND;
+        if !is_definite {
             bail!("{what} was not served: {} {}", response.status, response.text());
         }
         ensure!(latency < LATENCY_MAX, "{what} took {latency:?}");

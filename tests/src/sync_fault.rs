@@ -15,7 +15,7 @@ use crate::machine::{Lacking, run};
 
 /// What a selected fdatasync call returns. In both cases, nothing is synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SyncAnswer {
+pub enum SyncResponse {
     /// EIO, as from a broken disk.
     Failure,
     /// Success, as from a disk that lies.
@@ -26,7 +26,7 @@ pub enum SyncAnswer {
 #[derive(Debug)]
 pub struct SyncFault {
     directory: TempDir,
-    response: SyncAnswer,
+    response: SyncResponse,
     /// In the notation of strace: `5` is the fifth call of a thread, `5+` that one and all later ones.
     when: String,
     files: Vec<PathBuf>,
@@ -34,7 +34,7 @@ pub struct SyncFault {
 
 impl SyncFault {
     /// Selects the calls `when` on any of `files`, or on every file if the list is empty.
-    pub fn new(response: SyncAnswer, when: &str, files: Vec<PathBuf>) -> Result<Self> {
+    pub fn new(response: SyncResponse, when: &str, files: Vec<PathBuf>) -> Result<Self> {
         Ok(Self { directory: tempfile::tempdir()?, response, when: when.to_owned(), files })
     }
 
@@ -42,7 +42,7 @@ impl SyncFault {
     /// strace is missing or can't inject faults on this machine.
     pub fn check() -> Result<(), Lacking> {
         let lacking = |error: String| Lacking(error);
-        let probe = Self::new(SyncAnswer::Failure, "1", Vec::new()).map_err(|error| lacking(error.to_string()))?;
+        let probe = Self::new(SyncResponse::Failure, "1", Vec::new()).map_err(|error| lacking(error.to_string()))?;
         let file = probe.directory.path().join("probe");
         std::fs::write(&file, "probe").map_err(|error| lacking(error.to_string()))?;
         let file = file.to_str().ok_or_else(|| lacking("the temporary path is not UTF-8".to_owned()))?;
@@ -59,8 +59,8 @@ impl SyncFault {
     /// The command prefix that runs a program under strace with this fault.
     pub fn wrapper(&self) -> Vec<String> {
         let response = match self.response {
-            SyncAnswer::Failure => "error=EIO",
-            SyncAnswer::Success => "retval=0",
+            SyncResponse::Failure => "error=EIO",
+            SyncResponse::Success => "retval=0",
         };
         let inject = format!("inject=fdatasync:{response}:when={}", self.when);
         let mut words: Vec<String> =

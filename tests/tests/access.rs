@@ -40,7 +40,7 @@ impl World {
     }
 
     /// Sends an unsigned request.
-    async fn nobody(&self, method: Method, path: &str, headers: &[(&str, &str)]) -> Result<HttpResponse> {
+    async fn anonymous_call(&self, method: Method, path: &str, headers: &[(&str, &str)]) -> Result<HttpResponse> {
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.endpoint));
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -75,9 +75,9 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
         "the response must not reveal whether the key exists"
     );
     assert_eq!(get(ann, "/photos/absent").await?.status, StatusCode::NOT_FOUND);
-    assert_eq!(world.nobody(Method::GET, "/photos/open", &[]).await?.body, "y");
-    assert_eq!(world.nobody(Method::GET, "/photos/private", &[]).await?.status, StatusCode::FORBIDDEN);
-    assert_eq!(world.nobody(Method::GET, "/nowhere/k", &[]).await?.elements("Code"), ["NoSuchBucket"]);
+    assert_eq!(world.anonymous_call(Method::GET, "/photos/open", &[]).await?.body, "y");
+    assert_eq!(world.anonymous_call(Method::GET, "/photos/private", &[]).await?.status, StatusCode::FORBIDDEN);
+    assert_eq!(world.anonymous_call(Method::GET, "/nowhere/k", &[]).await?.elements("Code"), ["NoSuchBucket"]);
     assert_eq!(get(bob, "/photos").await?.status, StatusCode::FORBIDDEN);
     put(ann, "/photos?acl", &[("x-amz-acl", "public-read-write")], "").await?.ok()?;
     get(bob, "/photos").await?.ok()?;
@@ -94,7 +94,7 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     let block =
         "<PublicAccessBlockConfiguration><IgnorePublicAcls>true</IgnorePublicAcls></PublicAccessBlockConfiguration>";
     put(ann, "/photos?publicAccessBlock", &[], block).await?.ok()?;
-    assert_eq!(world.nobody(Method::GET, "/photos/open", &[]).await?.status, StatusCode::FORBIDDEN);
+    assert_eq!(world.anonymous_call(Method::GET, "/photos/open", &[]).await?.status, StatusCode::FORBIDDEN);
     let statement = |effect: &str, action: &str, resource: &str, condition: Value| {
         json!({
             "Effect": effect, "Principal": "*", "Action": action, "Resource": resource, "Condition": condition
@@ -112,7 +112,7 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     put(ann, "/photos?policy", &[], policy.clone()).await?.ok()?;
     assert_eq!(get(ann, "/photos?policy").await?.text(), policy);
     assert_eq!(get(ann, "/photos?policyStatus").await?.elements("IsPublic"), ["true"]);
-    assert_eq!(world.nobody(Method::GET, "/photos/open", &[]).await?.body, "y");
+    assert_eq!(world.anonymous_call(Method::GET, "/photos/open", &[]).await?.body, "y");
     assert_eq!(get(ann, "/photos/private").await?.status, StatusCode::FORBIDDEN, "the owner bypassed a deny");
     get(bob, "/photos?prefix=pub").await?.ok()?;
     assert_eq!(get(bob, "/photos?prefix=x").await?.status, StatusCode::FORBIDDEN);
@@ -123,14 +123,17 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     let cors = "<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod>\
                 <AllowedOrigin>*.example.com</AllowedOrigin></CORSRule></CORSConfiguration>";
     put(ann, "/photos?cors", &[], cors).await?.ok()?;
-    let asks = |origin| [("origin", origin), ("access-control-request-method", "GET")];
-    let granted = world.nobody(Method::OPTIONS, "/photos/open", &asks("a.example.com")).await?;
+    let preflight_headers = |origin| [("origin", origin), ("access-control-request-method", "GET")];
+    let granted = world.anonymous_call(Method::OPTIONS, "/photos/open", &preflight_headers("a.example.com")).await?;
     assert_eq!(
         (granted.status, granted.header("access-control-allow-origin")),
         (StatusCode::OK, Some("a.example.com"))
     );
-    assert_eq!(world.nobody(Method::OPTIONS, "/photos/open", &asks("evil.org")).await?.status, StatusCode::FORBIDDEN);
-    assert_eq!(world.nobody(Method::OPTIONS, "/photos/open", &[]).await?.status, StatusCode::BAD_REQUEST);
+    assert_eq!(
+        world.anonymous_call(Method::OPTIONS, "/photos/open", &preflight_headers("evil.org")).await?.status,
+        StatusCode::FORBIDDEN
+    );
+    assert_eq!(world.anonymous_call(Method::OPTIONS, "/photos/open", &[]).await?.status, StatusCode::BAD_REQUEST);
     let actual = ann.call(Method::GET, "/photos/open", &[("origin", "a.example.com")], Bytes::new()).await?;
     assert_eq!(actual.header("access-control-allow-methods"), Some("GET"));
 

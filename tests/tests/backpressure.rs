@@ -183,7 +183,7 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
     let cluster = &linked.cluster;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     wait_everywhere(cluster, NOTICE_DEADLINE).await?;
-    for link in linked.asks("dc-b", "dc-a") {
+    for link in linked.request_links("dc-b", "dc-a") {
         link.set_rate(Direction::Backward, NonZeroU64::new(BYTES_PER_SECOND));
     }
     let writers = Writers::start(cluster, "dc-a", 64 << 10, PAUSE);
@@ -239,7 +239,7 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
     );
     writers.finish().await?;
     linked.heal();
-    linked.asks("dc-b", "dc-a").for_each(|link| link.set_rate(Direction::Backward, None));
+    linked.request_links("dc-b", "dc-a").for_each(|link| link.set_rate(Direction::Backward, None));
     wait_until("full replication", Duration::from_secs(60), async || {
         wait_everywhere(cluster, NOTICE_DEADLINE).await.is_ok()
     })

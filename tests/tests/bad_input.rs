@@ -43,7 +43,7 @@ fn status_and_code_of_text(reply: &str) -> (u16, String) {
 }
 
 /// Sends these bytes, and returns the response until the server closes the connection or sends nothing more.
-async fn ask(endpoint: &str, request: impl AsRef<[u8]>) -> Result<String> {
+async fn send_raw(endpoint: &str, request: impl AsRef<[u8]>) -> Result<String> {
     let mut stream = TcpStream::connect(endpoint.trim_start_matches("http://")).await?;
     stream.write_all(request.as_ref()).await?;
     let mut reply = Vec::new();
@@ -109,7 +109,7 @@ impl Signer {
 
     async fn get(&self, target: &str) -> Result<(u16, String)> {
         let request = format!("GET {target} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.host());
-        Ok(status_and_code_of_text(&ask(&self.endpoint, request).await?))
+        Ok(status_and_code_of_text(&send_raw(&self.endpoint, request).await?))
     }
 }
 
@@ -181,12 +181,12 @@ async fn bodies_that_do_not_match_their_headers_are_not_stored() -> Result<()> {
     let (cluster, s3) = start().await?;
     let signer = Signer::of(&cluster);
     let put = |path: &str, rest: &str| Ok::<_, anyhow::Error>(signer.head("PUT", path, &[], 0, "hello")? + rest);
-    let reply = ask(&signer.endpoint, put("/bad/a", "Content-Length: 5\r\n\r\nhullo")?).await?;
+    let reply = send_raw(&signer.endpoint, put("/bad/a", "Content-Length: 5\r\n\r\nhullo")?).await?;
     assert_eq!(status_and_code_of_text(&reply), expected(400, "XAmzContentSHA256Mismatch"));
-    let reply = ask(&signer.endpoint, signer.head("PUT", "/bad/a", &[], 0, "")? + "\r\n").await?;
+    let reply = send_raw(&signer.endpoint, signer.head("PUT", "/bad/a", &[], 0, "")? + "\r\n").await?;
     assert_eq!(status_and_code_of_text(&reply), expected(411, "MissingContentLength"));
     // Larger than the size limit for XML and JSON documents: refused before any byte of the body is received.
-    let reply = ask(&signer.endpoint, put("/bad?policy", "Content-Length: 9000000\r\n\r\n")?).await?;
+    let reply = send_raw(&signer.endpoint, put("/bad?policy", "Content-Length: 9000000\r\n\r\n")?).await?;
     assert_eq!(status_and_code_of_text(&reply), expected(400, "MaxMessageLengthExceeded"));
     let mut short = TcpStream::connect(signer.host()).await?;
     short.write_all(put("/bad/a", "Content-Length: 10\r\n\r\nfour")?.as_bytes()).await?;
@@ -195,7 +195,7 @@ async fn bodies_that_do_not_match_their_headers_are_not_stored() -> Result<()> {
     tokio::time::timeout(DEADLINE, short.read_to_string(&mut reply)).await?.ok();
     assert!(reply.is_empty() || status_and_code_of_text(&reply) == expected(400, "IncompleteBody"), "{reply}");
     assert_eq!(s3.get("bad", "a").await?, None);
-    let reply = ask(&signer.endpoint, put("/bad/a", "Content-Length: 5\r\n\r\nhello")?).await?;
+    let reply = send_raw(&signer.endpoint, put("/bad/a", "Content-Length: 5\r\n\r\nhello")?).await?;
     assert_eq!(status_and_code_of_text(&reply).0, 200, "the request failed with a correct body: {reply}");
     Ok(())
 }
@@ -242,18 +242,24 @@ async fn unsigned_and_tampered_requests_are_rejected_without_information() -> Re
     for skew_ms in [-16 * MINUTE_MS, 16 * MINUTE_MS] {
         let skewed = signer.head("GET", "/bad/k", &[], skew_ms, "")? + "\r\n";
         assert_eq!(
-            status_and_code_of_text(&ask(&signer.endpoint, skewed).await?),
+            status_and_code_of_text(&send_raw(&signer.endpoint, skewed).await?),
             expected(403, "RequestTimeTooSkewed")
         );
     }
     let signed = signer.head("PUT", "/bad/k", &[("x-amz-meta-a", "1")], 0, "hello")?;
     let length = "Content-Length: 5\r\n\r\nhello";
     let added = format!("{signed}x-amz-acl: public-read\r\n{length}");
-    assert_eq!(status_and_code_of_text(&ask(&signer.endpoint, added).await?), expected(403, "AccessDenied"));
+    assert_eq!(status_and_code_of_text(&send_raw(&signer.endpoint, added).await?), expected(403, "AccessDenied"));
     let changed = signed.replace("x-amz-meta-a: 1", "x-amz-meta-a: 2") + length;
-    assert_eq!(status_and_code_of_text(&ask(&signer.endpoint, changed).await?), expected(403, "SignatureDoesNotMatch"));
+    assert_eq!(
+        status_and_code_of_text(&send_raw(&signer.endpoint, changed).await?),
+        expected(403, "SignatureDoesNotMatch")
+    );
     let moved = signed.replace("PUT /bad/k", "PUT /bad/other") + length;
-    assert_eq!(status_and_code_of_text(&ask(&signer.endpoint, moved).await?), expected(403, "SignatureDoesNotMatch"));
+    assert_eq!(
+        status_and_code_of_text(&send_raw(&signer.endpoint, moved).await?),
+        expected(403, "SignatureDoesNotMatch")
+    );
     assert_eq!(s3.get("bad", "other").await?, None);
 
     let good = signer.presigned("/bad/k", 60, 0)?;
@@ -296,13 +302,13 @@ async fn signed_requests_accept_no_additional_headers() -> Result<()> {
         let head = captured.replacen("SignedHeaders=", &format!("SignedHeaders={names};"), 1);
         assert!(head != captured, "the head has no SignedHeaders");
         let request = [head.as_bytes(), headers, b"Content-Length: 0\r\n\r\n"].concat();
-        let (status, code) = status_and_code_of_text(&ask(&signer.endpoint, request).await?);
+        let (status, code) = status_and_code_of_text(&send_raw(&signer.endpoint, request).await?);
         assert!(status == 403, "{names}: {status} {code}");
         assert_eq!(s3.get("bad", "captured").await?, None, "{names}");
     }
     let capitals = captured.replace("x-amz-date:", "X-AMZ-Date:") + "Content-Length: 0\r\n\r\n";
     assert_eq!(
-        status_and_code_of_text(&ask(&signer.endpoint, capitals).await?).0,
+        status_and_code_of_text(&send_raw(&signer.endpoint, capitals).await?).0,
         200,
         "header names must be case-insensitive"
     );
@@ -331,14 +337,17 @@ async fn invalid_expires_headers_are_returned_unchanged() -> Result<()> {
     s3.call(Method::POST, "/bad/m?uploads", &[("expires", "0")], "").await?.ok()?;
     // An unsigned header is accepted unchanged; a signed one must match its signature.
     let bare = signer.head("PUT", "/bad/u", &[], 0, "hello")? + "Expires: later\r\nContent-Length: 5\r\n\r\nhello";
-    assert_eq!(status_and_code_of_text(&ask(&signer.endpoint, bare).await?).0, 200);
+    assert_eq!(status_and_code_of_text(&send_raw(&signer.endpoint, bare).await?).0, 200);
     assert_eq!(expiry(Method::GET, "/bad/u").await?.as_deref(), Some("later"));
     let signed = signer.head("PUT", "/bad/t", &[("expires", "soon")], 0, "hello")?;
     let changed = signed.replace("expires: soon", "expires: then") + "Content-Length: 5\r\n\r\nhello";
-    assert_eq!(status_and_code_of_text(&ask(&signer.endpoint, changed).await?), expected(403, "SignatureDoesNotMatch"));
+    assert_eq!(
+        status_and_code_of_text(&send_raw(&signer.endpoint, changed).await?),
+        expected(403, "SignatureDoesNotMatch")
+    );
     let other = signed.clone() + "Content-Length: 5\r\n\r\nhullo";
     assert_eq!(
-        status_and_code_of_text(&ask(&signer.endpoint, other).await?),
+        status_and_code_of_text(&send_raw(&signer.endpoint, other).await?),
         expected(400, "XAmzContentSHA256Mismatch")
     );
     let wrong = S3::new(&signer.endpoint, "dc-a", cluster.keys().0, "wrong");
@@ -372,8 +381,8 @@ async fn ambiguous_http_framing_is_rejected_at_both_ports() -> Result<()> {
             &put(&format!("Content-Length:{}5", " ".repeat(200))),
             &put("Transfer-Encoding: gzip, chunked"),
         ] {
-            // `ask` fails unless the server closes the connection.
-            let reply = ask(&endpoint, request).await?;
+            // `send_raw` fails unless the server closes the connection.
+            let reply = send_raw(&endpoint, request).await?;
             assert!(reply.starts_with("HTTP/1.1 400"), "{endpoint} {request:?}: {reply}");
             assert_eq!(reply.matches("HTTP/1.1 ").count(), 1, "{endpoint} {request:?}: {reply}");
         }
@@ -400,7 +409,7 @@ async fn s3_keys_give_no_access_to_the_ports_between_nodes() -> Result<()> {
         .with_no_client_auth();
     for port in ["grpc", "bulk"] {
         let address = node[port].as_str().context("an address")?.to_owned();
-        let reply = ask(&address, &request).await?;
+        let reply = send_raw(&address, &request).await?;
         assert!(!reply.starts_with("HTTP"), "{port}: {reply}");
         let (config, request, name) = (std::sync::Arc::new(config.clone()), request.clone(), name.clone());
         let refused = tokio::task::spawn_blocking(move || -> Result<String> {

@@ -275,7 +275,7 @@ async fn documents_of_unauthorized_clients_are_not_read() -> Result<()> {
     let s3 = cluster.s3("dc-a");
     s3.create_bucket("papers").await?;
     let address = s3.endpoint().trim_start_matches("http://").to_owned();
-    let nobody = async |method: &str, path: &str| -> Result<TcpStream> {
+    let send_anonymous = async |method: &str, path: &str| -> Result<TcpStream> {
         let mut stream = TcpStream::connect(&address).await?;
         let head = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {LENGTH}\r\n\r\n");
         stream.write_all(head.as_bytes()).await?;
@@ -288,7 +288,7 @@ async fn documents_of_unauthorized_clients_are_not_read() -> Result<()> {
         ("PUT", "/papers-of-nobody"),
         ("POST", "/papers/k?uploadId=AAAA"),
     ] {
-        let response = responded(nobody(method, path).await?).await.context(path)?;
+        let response = responded(send_anonymous(method, path).await?).await.context(path)?;
         assert!(response.starts_with("HTTP/1.1 403") && response.contains("AccessDenied"), "{path}: {response}");
         let forged = send_head(&cluster, "another secret", method, path, LENGTH).await?;
         let response = responded(forged).await.context(path)?;
@@ -304,7 +304,7 @@ async fn documents_of_unauthorized_clients_are_not_read() -> Result<()> {
     s3.call(Method::PUT, "/papers?policy", &[], policy).await?.ok()?;
     let mut waiting = tokio::task::JoinSet::new();
     for _ in 0..9 {
-        waiting.spawn(responded(nobody("POST", "/papers?delete").await?));
+        waiting.spawn(responded(send_anonymous("POST", "/papers?delete").await?));
     }
     let ninth = waiting.join_next().await.context("one has a response")???;
     assert!(ninth.starts_with("HTTP/1.1 503") && ninth.contains("<Code>SlowDown</Code>"), "{ninth}");
@@ -471,7 +471,7 @@ async fn flood(address: &str, connections: usize, head: http::request::Builder) 
             let body = futures::stream::iter([Ok::<_, std::io::Error>(first)]).chain(futures::stream::pending());
             let (mut sender, request) = (sender.clone(), head.clone().map(|()| http_body_util::StreamBody::new(body)));
             running.spawn(async move {
-                let _answer = sender.send_request(request).await;
+                let _response = sender.send_request(request).await;
                 std::future::pending::<()>().await;
             });
         }

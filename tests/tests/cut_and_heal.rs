@@ -3,7 +3,7 @@
 //! the last write of each key.
 //!
 //! Uses real processes. Traffic between datacenters passes through proxies (`LinkedCluster`). Each test waits for the
-//! effects of its actions, with a timeout. Covers faults 5 to 10, 17, 21 and 23 to 26 of the promises.
+//! effects of its actions, with a timeout.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -97,7 +97,7 @@ async fn a_partition_of_two_datacenters_is_reported_by_the_third_and_recovers() 
     linked.heal();
 
     // dc-a can't send requests to dc-b, but dc-b can still pull the writes of dc-a.
-    sever(linked.asks("dc-a", "dc-b"));
+    sever(linked.request_links("dc-a", "dc-b"));
     let is_shown =
         |screen: &ReplicationScreen| Ok(is_relayed(screen, "dc-b", "dc-a")? && is_ok(screen, "dc-a", "dc-b")?);
     shown(cluster, "dc-b", &traffic, is_shown).await?;

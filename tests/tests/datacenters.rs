@@ -35,8 +35,8 @@ fn json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
     serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-async fn json_at(cluster: &Cluster, asked: &str, words: &[&str]) -> Result<Value> {
-    let output = command_at(cluster, asked, &[words, &["--json"]].concat()).await?;
+async fn json_at(cluster: &Cluster, via: &str, words: &[&str]) -> Result<Value> {
+    let output = command_at(cluster, via, &[words, &["--json"]].concat()).await?;
     serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
@@ -71,15 +71,15 @@ fn port_base(cluster: &Cluster) -> Result<String> {
     Ok((port - 1 + PORTS_BEHIND).to_string())
 }
 
-async fn state_at(cluster: &Cluster, asked: &str, datacenter: &str) -> Option<String> {
-    let listed = json_at(cluster, asked, &["dc", "list"]).await.ok()?;
+async fn state_at(cluster: &Cluster, via: &str, datacenter: &str) -> Option<String> {
+    let listed = json_at(cluster, via, &["dc", "list"]).await.ok()?;
     let row = listed.as_array()?.iter().find(|row| row["name"] == datacenter)?;
     Some(row["state"].as_str()?.to_owned())
 }
 
 /// The names, ids and policies of all users.
-async fn users_at(cluster: &Cluster, asked: &str) -> Result<Vec<[Value; 3]>> {
-    let listed = json_at(cluster, asked, &["user", "list"]).await?;
+async fn users_at(cluster: &Cluster, via: &str) -> Result<Vec<[Value; 3]>> {
+    let listed = json_at(cluster, via, &["user", "list"]).await?;
     let users = listed.as_array().context("a list of users")?.iter();
     Ok(users.map(|user| ["name", "id", "policies"].map(|field| user[field].clone())).collect())
 }

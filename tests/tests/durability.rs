@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::Method;
 use meridian_tests::{
     Cluster, ClusterOptions, HttpResponse, Ledger, Load, LoadClient, Moment, Outcome, PowerDisk, Random, Reader, Scope,
-    Shape, SyncAnswer, SyncFault, describing_body, files_ending, found_in, object_path, outcome_of, plain_get,
+    Shape, SyncFault, SyncResponse, describing_body, files_ending, found_in, object_path, outcome_of, plain_get,
     read_back, skipped, wait_until,
 };
 use tokio::net::TcpStream;
@@ -227,7 +227,7 @@ async fn nothing_is_acknowledged_after(test: &str, fault: FailedSync) -> Result<
     ledger.settle();
 
     let files = if fault.only { files_of_kind(&cluster, fault.kind)? } else { Vec::new() };
-    let failing = SyncFault::new(SyncAnswer::Failure, fault.when, files)?;
+    let failing = SyncFault::new(SyncResponse::Failure, fault.when, files)?;
     cluster.set_wrapper(Some(("dc-a".to_owned(), failing.wrapper())));
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
@@ -393,7 +393,7 @@ async fn a_power_cut_after_false_sync_confirmations_is_detected() -> Result<()> 
     let mut cluster = Cluster::start(on_disk(&disk, 1)).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     cluster.kill_all()?;
-    let lying = SyncFault::new(SyncAnswer::Success, "1+", files_of_kind(&cluster, METADATA_LOGS)?)?;
+    let lying = SyncFault::new(SyncResponse::Success, "1+", files_of_kind(&cluster, METADATA_LOGS)?)?;
     cluster.set_wrapper(Some(("dc-a".to_owned(), lying.wrapper())));
     cluster.spawn_all()?;
     cluster.wait_ready().await?;

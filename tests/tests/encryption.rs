@@ -92,8 +92,8 @@ async fn encrypted_objects_are_readable_everywhere_and_not_in_plaintext_on_disk(
         body.extend_from_slice(marker(name).as_bytes());
         Bytes::from(body)
     };
-    for (name, ask, _) in ways() {
-        let put = a.call(Method::PUT, &object_path("sealed", name), &borrowed(&ask), body(name)).await?.ok()?;
+    for (name, sse_request, _) in ways() {
+        let put = a.call(Method::PUT, &object_path("sealed", name), &borrowed(&sse_request), body(name)).await?.ok()?;
         let md5 = format!("\"{}\"", hex::encode(Md5::digest(body(name))));
         let shows_md5 = put.header("etag") == Some(md5.as_str());
         assert_eq!(shows_md5, matches!(name, "plain" | "managed"), "{name}");
@@ -157,9 +157,10 @@ async fn parts_and_copies_use_the_requested_encryption() -> Result<()> {
     s3.create_bucket("made").await?;
     let parts = [pattern(PART, 1), pattern(777, 2)];
     let whole = parts.concat();
-    for (name, ask, key) in ways() {
+    for (name, sse_request, key) in ways() {
         let path = object_path("made", name);
-        let created = s3.call(Method::POST, &format!("{path}?uploads"), &borrowed(&ask), Bytes::new()).await?.ok()?;
+        let created =
+            s3.call(Method::POST, &format!("{path}?uploads"), &borrowed(&sse_request), Bytes::new()).await?.ok()?;
         let upload = created.elements("UploadId").pop().context("an upload id")?;
         let mut list = String::new();
         for (number, part) in (1..).zip(&parts) {
@@ -182,18 +183,18 @@ async fn parts_and_copies_use_the_requested_encryption() -> Result<()> {
         assert!(get(&s3, &path, &borrowed(&key)).await?.ok()?.body == whole, "{name}");
         let part = get(&s3, &format!("{path}?partNumber=2"), &borrowed(&key)).await?.ok()?;
         assert_eq!((part.body == parts[1], part.header("x-amz-mp-parts-count")), (true, Some("2")), "{name}");
-        let mut asked = borrowed(&key);
-        asked.push(("x-amz-object-attributes", "ObjectSize,ObjectParts"));
-        let attributes = get(&s3, &format!("{path}?attributes"), &asked).await?.ok()?;
+        let mut attribute_headers = borrowed(&key);
+        attribute_headers.push(("x-amz-object-attributes", "ObjectSize,ObjectParts"));
+        let attributes = get(&s3, &format!("{path}?attributes"), &attribute_headers).await?.ok()?;
         assert_eq!(attributes.elements("ObjectSize"), [whole.len().to_string()], "{name}");
         let without_key = get(&s3, &format!("{path}?attributes"), &[("x-amz-object-attributes", "ETag")]).await?;
         assert_eq!(without_key.status.as_u16(), if name == "customer" { 400 } else { 200 });
     }
     for (from, _, _) in ways() {
         let source_key = if from == "customer" { key_headers("copy-source-", &customer_key()) } else { vec![] };
-        for (to, ask, key) in ways() {
+        for (to, sse_request, key) in ways() {
             let mut headers = borrowed(&source_key);
-            headers.extend(borrowed(&ask));
+            headers.extend(borrowed(&sse_request));
             let source = format!("/made/{from}");
             headers.push(("x-amz-copy-source", &source));
             let path = object_path("made", &format!("{from}-{to}"));
@@ -244,7 +245,7 @@ async fn default_encryption_applies_and_policies_can_require_it() -> Result<()> 
     let put = b.call(Method::PUT, "/defaults/k", &[], "by default").await?.ok()?;
     assert_eq!(encryption_headers(&put)[..2], [Some("aws:kms"), Some("reports")]);
     assert_eq!(put.header("x-amz-server-side-encryption-bucket-key-enabled"), Some("true"));
-    let put = b.call(Method::PUT, "/defaults/k2", &[(SSE, "AES256")], "as asked").await?.ok()?;
+    let put = b.call(Method::PUT, "/defaults/k2", &[(SSE, "AES256")], "as requested").await?.ok()?;
     assert_eq!(encryption_headers(&put)[..2], [Some("AES256"), None]);
     a.call(Method::DELETE, "/defaults?encryption", &[], Bytes::new()).await?.ok()?;
     let put = a.call(Method::PUT, "/defaults/k3", &[], "plain again").await?.ok()?;

@@ -31,14 +31,14 @@ async fn expired_session_tokens_are_rejected_as_expired() -> Result<()> {
     let field = |name: &str| made.elements(name).pop().context("a field of the credentials is missing");
     let session = S3::new(s3.endpoint(), "dc-a", &field("AccessKeyId")?, &field("SecretAccessKey")?);
     let token = field("SessionToken")?;
-    let asked = async |session: &S3| -> Result<HttpResponse> {
+    let get_object = async |session: &S3| -> Result<HttpResponse> {
         let path = format!("/{BUCKET}/key");
         session.call(Method::GET, &path, &[("x-amz-security-token", &token)], Bytes::new()).await
     };
-    ensure!(asked(&session).await?.ok()?.text() == "body");
+    ensure!(get_object(&session).await?.ok()?.text() == "body");
 
     restarted(&mut cluster, APART_MS).await?;
-    let refused = asked(&session).await?;
+    let refused = get_object(&session).await?;
     ensure!(refused.status == StatusCode::BAD_REQUEST, "{} {}", refused.status, refused.text());
     ensure!(refused.elements("Code") == ["ExpiredToken"], "{}", refused.text());
     let identity = [("x-amz-security-token", token.as_str()), ("content-type", "application/x-www-form-urlencoded")];

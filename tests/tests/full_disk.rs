@@ -32,7 +32,7 @@ fn fill(disk: &Path, name: &str, free_bytes: u64) -> Result<PathBuf> {
     let file = std::fs::File::create(&path)?;
     let stat = statvfs(disk)?;
     let mut taken = (stat.f_bavail * stat.f_frsize).checked_sub(free_bytes).context("too little free space")?;
-    // The file system needs some of the free blocks itself, so ask for less until the allocation succeeds.
+    // The file system needs some of the free blocks itself, so request less until the allocation succeeds.
     while let Err(error) = fallocate(&file, FallocateFlags::empty(), 0, taken) {
         ensure!(error == Errno::NOSPC && taken > MIB, "fill {}: {error}", path.display());
         taken -= MIB;
@@ -212,7 +212,7 @@ fn move_data(cluster: &Cluster, node: &str, disk: &PowerDisk) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_full_node_of_three_keeps_nobody_from_writing() -> Result<()> {
+async fn one_full_node_of_three_does_not_block_writes() -> Result<()> {
     let Some(disk) = small_disk("one full node") else { return Ok(()) };
     let options = ClusterOptions { datacenters: 1, nodes: 3, code: Some("001"), ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;

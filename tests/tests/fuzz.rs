@@ -20,7 +20,7 @@ const WARM_UP: u64 = 1_000;
 /// How long to wait for a response before closing the sending side. The server may be waiting for the rest of an
 /// incomplete request.
 const READ_TIMEOUT: Duration = Duration::from_millis(40);
-const ANSWER_DEADLINE: Duration = Duration::from_secs(90);
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(90);
 /// Maximum growth of the server's resident memory during the test.
 const GROWTH_KIB_MAX: u64 = 96 << 10;
 const DESCRIPTORS_MORE_MAX: usize = 32;
@@ -297,7 +297,7 @@ impl Fuzz<'_> {
 }
 
 /// The status of a response, or 0 if the connection was closed without one.
-async fn ask(address: &str, request: &[u8]) -> Result<u16> {
+async fn send_raw(address: &str, request: &[u8]) -> Result<u16> {
     let mut stream = TcpStream::connect(address).await?;
     let exchange = async {
         let (mut reading, mut writing) = stream.split();
@@ -313,7 +313,7 @@ async fn ask(address: &str, request: &[u8]) -> Result<u16> {
         }
         response
     };
-    let response = tokio::time::timeout(ANSWER_DEADLINE, exchange).await.context("no response in time")?;
+    let response = tokio::time::timeout(RESPONSE_DEADLINE, exchange).await.context("no response in time")?;
     let status =
         response.strip_prefix(b"HTTP/1.1 ").and_then(|rest| std::str::from_utf8(rest.get(..3)?).ok()?.parse().ok());
     Ok(status.unwrap_or(0))
@@ -330,7 +330,7 @@ fn descriptors(pid: u32) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invalid_input_is_rejected_and_stores_nothing() -> Result<()> {
+async fn random_requests_cause_no_server_error_and_no_leak() -> Result<()> {
     let random = Random::of_test("bad input");
     let wanted = std::env::var("MERIDIAN_FUZZ_REQUESTS").ok().and_then(|count| count.parse().ok()).unwrap_or(REQUESTS);
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
@@ -351,7 +351,7 @@ async fn invalid_input_is_rejected_and_stores_nothing() -> Result<()> {
         }
         let (request, is_s3) = fuzz.request()?;
         let shown = || format!("request {number}: {}", String::from_utf8_lossy(&request[..request.len().min(3_000)]));
-        let status = ask(if is_s3 { &s3_address } else { &rest }, &request).await.with_context(shown)?;
+        let status = send_raw(if is_s3 { &s3_address } else { &rest }, &request).await.with_context(shown)?;
         *statuses.entry(status).or_default() += 1;
         if status >= 500 && !matches!(status, 501 | 503) {
             bail!("{status} to {}", shown());

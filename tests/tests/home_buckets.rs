@@ -48,25 +48,25 @@ fn winners(responses: &[HttpResponse]) -> Vec<usize> {
     won.map(|(place, _)| place).collect()
 }
 
-async fn show(linked: &LinkedCluster, asked: &str) -> Result<Value> {
-    let shown = command_at(&linked.cluster, asked, &["bucket", "show", BUCKET, "--json"]).await?;
+async fn show(linked: &LinkedCluster, via: &str) -> Result<Value> {
+    let shown = command_at(&linked.cluster, via, &["bucket", "show", BUCKET, "--json"]).await?;
     ensure!(shown.status.success(), "{shown:?}");
     Ok(serde_json::from_slice(&shown.stdout)?)
 }
 
-async fn set_home(linked: &LinkedCluster, asked: &str, home: &str) -> Result<std::process::Output> {
-    command_at(&linked.cluster, asked, &["bucket", "set", BUCKET, "--home", home]).await
+async fn set_home(linked: &LinkedCluster, via: &str, home: &str) -> Result<std::process::Output> {
+    command_at(&linked.cluster, via, &["bucket", "set", BUCKET, "--home", home]).await
 }
 
 /// Moves the home, with retries. A move fails if the logs of the other datacenters are not applied in time.
-async fn moved_home(linked: &LinkedCluster, asked: &str, home: &str) -> Result<()> {
+async fn moved_home(linked: &LinkedCluster, via: &str, home: &str) -> Result<()> {
     let mut last = None;
     let moved = async || {
-        last = set_home(linked, asked, home).await.ok();
+        last = set_home(linked, via, home).await.ok();
         last.as_ref().is_some_and(|output| output.status.success())
     };
     let waited = wait_until("a move", Duration::from_secs(60), moved).await;
-    waited.with_context(|| format!("to {home}, asked in {asked}: {last:?}"))
+    waited.with_context(|| format!("to {home}, requested in {via}: {last:?}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,9 +200,9 @@ async fn a_moving_home_is_never_in_two_datacenters() -> Result<()> {
     let moves = async {
         let mut moved = 0;
         for round in 0..9 {
-            let (asked, home) = (ALL[round % 3], ALL[(round / 2 + round) % 3]);
-            moved_home(&linked, asked, home).await.with_context(|| format!("move {round}"))?;
-            ensure!(show(&linked, asked).await?["home"] == home);
+            let (via, home) = (ALL[round % 3], ALL[(round / 2 + round) % 3]);
+            moved_home(&linked, via, home).await.with_context(|| format!("move {round}"))?;
+            ensure!(show(&linked, via).await?["home"] == home);
             // Wait for some writes under each home.
             let seen = taken.load(Ordering::Relaxed);
             let more = async || taken.load(Ordering::Relaxed) >= seen + 3;
@@ -329,7 +329,7 @@ async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> 
 
     // Cut only the link over which dc-a pulls the log of the home. A forwarded write must still succeed, because its
     // response waits for replication only for a limited time.
-    let log = linked.asks("dc-a", "dc-b").next().context("a link for calls")?;
+    let log = linked.request_links("dc-a", "dc-b").next().context("a link for calls")?;
     log.cut();
     log.reset();
     let path = object_path(BUCKET, "late");

@@ -58,8 +58,8 @@ async fn a_bucket_stays_writable_if_the_coordinator_of_its_deletion_crashed() ->
         .context(datacenter)?;
     }
     replicate(&cluster, COORDINATOR, &ALL, &ALL).await?;
-    for (asked, key) in ALL.iter().flat_map(|asked| ALL.map(|key| (*asked, key))) {
-        ensure!(cluster.s3(asked).get(BUCKET, key).await? == Some(key.into()), "{asked} does not have {key}");
+    for (via, key) in ALL.iter().flat_map(|via| ALL.map(|key| (*via, key))) {
+        ensure!(cluster.s3(via).get(BUCKET, key).await? == Some(key.into()), "{via} does not have {key}");
     }
     Ok(())
 }

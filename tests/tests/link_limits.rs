@@ -114,8 +114,8 @@ async fn wait_retries_a_request_lost_with_its_connection() -> Result<()> {
     Ok(())
 }
 
-/// `replication wait` asks the origin for its current position, and the destination for its progress. The first round
-/// interrupts the former request, and the second round the latter.
+/// `replication wait` queries the origin for its current position, and the destination for its progress. The first
+/// round interrupts the former request, and the second round the latter.
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_succeeds_over_a_repeatedly_interrupted_link() -> Result<()> {
     const BREAKS: u32 = 40;

@@ -161,8 +161,8 @@ async fn a_killed_datacenter_takes_no_more_than_the_budget_with_it() -> Result<(
     Ok(())
 }
 
-async fn shown_budget(linked: &LinkedCluster, asked: &str) -> Result<Value> {
-    let screen = ReplicationScreen::of(&linked.cluster, asked).await?;
+async fn shown_budget(linked: &LinkedCluster, via: &str) -> Result<Value> {
+    let screen = ReplicationScreen::of(&linked.cluster, via).await?;
     let budgets = screen.value()["budgets"].as_array().context("a list of budgets")?;
     Ok(budgets.iter().find(|budget| budget["bucket"] == GUARDED).context("the budget")?.clone())
 }

@@ -1,5 +1,5 @@
 //! A datacenter is permanently lost under load. Every acknowledged write that the survivors do not have must have been
-//! shown as not replicated in the last status before the loss (promise 6, checker C12).
+//! shown as not replicated in the last status before the loss (promise 6 in docs/rules.md).
 //!
 //! The datacenter's links are slow, so that there are writes to lose. The test never inspects its disks. It records
 //! what was acknowledged and when, and checks what each survivor has on its own.
@@ -56,7 +56,7 @@ enum Found {
 
 /// The status of one datacenter, and when it was requested.
 struct Shown {
-    asked: &'static str,
+    via: &'static str,
     at_ms: u64,
     screen: ReplicationScreen,
 }
@@ -126,9 +126,9 @@ async fn found_alone(s3: &S3, writes: &[Write]) -> Result<Vec<Found>> {
     Ok(found)
 }
 
-async fn ask(cluster: &Cluster, asked: &'static str) -> Result<Shown> {
+async fn query_status(cluster: &Cluster, via: &'static str) -> Result<Shown> {
     let at_ms = unix_ms();
-    Ok(Shown { asked, at_ms, screen: ReplicationScreen::of(cluster, asked).await? })
+    Ok(Shown { via, at_ms, screen: ReplicationScreen::of(cluster, via).await? })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,14 +152,14 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
 
     // The last status that an operator could have seen: from the datacenter that will be lost, and from a survivor.
     let mut last = Vec::new();
-    let asked_enough = async || {
-        let screens = tokio::try_join!(ask(&linked.cluster, "dc-a"), ask(&linked.cluster, "dc-b"));
+    let has_enough_writes = async || {
+        let screens = tokio::try_join!(query_status(&linked.cluster, "dc-a"), query_status(&linked.cluster, "dc-b"));
         if let Ok((a, b)) = screens {
             last = vec![a, b];
         }
         counted.load(Ordering::Relaxed) >= WRITES_MIN
     };
-    wait_until("enough writes", CONVERGE_DEADLINE, asked_enough).await?;
+    wait_until("enough writes", CONVERGE_DEADLINE, has_enough_writes).await?;
     linked.cluster.kill("dc-a")?;
     stop.store(true, Ordering::Relaxed);
     let mut writes: Vec<Write> = writers.join_all().await.into_iter().flatten().collect();
@@ -174,7 +174,7 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
     };
     wait_until("dc-a being shown as down", CONVERGE_DEADLINE, over).await?;
     replicate(cluster, "dc-b", &SURVIVORS, &SURVIVORS).await?;
-    last.push(ask(cluster, "dc-c").await?);
+    last.push(query_status(cluster, "dc-c").await?);
     // Isolate the survivors from each other, so that each can serve only the bytes that it stores itself.
     sever(linked.between("dc-b", "dc-c"));
     let (b, c) = (cluster.s3("dc-b"), cluster.s3("dc-c"));
@@ -182,7 +182,7 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
     let survivors = [("dc-b", in_b), ("dc-c", in_c)];
 
     for shown in &last {
-        check(shown, &writes, &survivors).with_context(|| format!("{} said {}", shown.asked, shown.screen))?;
+        check(shown, &writes, &survivors).with_context(|| format!("{} said {}", shown.via, shown.screen))?;
     }
     Ok(())
 }
@@ -208,7 +208,7 @@ fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> R
     // After the loss, the status shows the last report of dc-a and marks it as stale. The row is missing if no report
     // got through the slow link.
     let exposure = shown.screen.exposure("dc-a").ok();
-    ensure!(exposure.is_some() || shown.asked == "dc-c", "the status has no exposure row for dc-a");
+    ensure!(exposure.is_some() || shown.via == "dc-c", "the status has no exposure row for dc-a");
     if let Some(exposure) = exposure.as_ref().filter(|exposure| !exposure.stale) {
         let (writes, missing) = (exposure.writes_without_copy, exposure.missing_bytes.iter().min().copied());
         ensure!(missing.is_some(), "the status has no byte counts for dc-a");
@@ -220,7 +220,7 @@ fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> R
         "asked {}: {} of {} acknowledged writes are lost, {count} of them ({bytes} bytes) acknowledged before the \
          status; {:?} were shown with no other copy; the first is {} ms above the shown watermark; \
          entries without bytes: {:?}",
-        shown.asked,
+        shown.via,
         lost.len(),
         writes.len(),
         exposure.map(|exposure| exposure.writes_without_copy),

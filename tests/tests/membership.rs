@@ -174,10 +174,10 @@ async fn wait_for_repair(cluster: &Cluster, node: &str) -> Result<()> {
     wait_until("all replica codes being met", SETTLED, is_done).await.with_context(|| format!("{last:#}"))
 }
 
-fn node_entry(cluster: &Cluster, asked: &str, name: &str) -> Result<Value> {
-    let nodes = json(cluster, asked, &["node", "list"])?;
+fn node_entry(cluster: &Cluster, via: &str, name: &str) -> Result<Value> {
+    let nodes = json(cluster, via, &["node", "list"])?;
     let nodes = nodes.as_array().context("a list of nodes")?;
-    nodes.iter().find(|node| node["name"] == name).cloned().with_context(|| format!("{asked} does not list {name}"))
+    nodes.iter().find(|node| node["name"] == name).cloned().with_context(|| format!("{via} does not list {name}"))
 }
 
 fn run(cluster: &Cluster, words: &[&str]) -> Result<String> {

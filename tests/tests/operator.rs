@@ -19,12 +19,12 @@ use serde_json::Value;
 
 const BUCKET: &str = "watched";
 
-async fn status_code(cluster: &Cluster, asked: &str) -> Result<Option<i32>> {
-    Ok(command_at(cluster, asked, &["replication", "status"]).await?.status.code())
+async fn status_code(cluster: &Cluster, via: &str) -> Result<Option<i32>> {
+    Ok(command_at(cluster, via, &["replication", "status"]).await?.status.code())
 }
 
-async fn text(cluster: &Cluster, asked: &str, words: &[&str]) -> Result<String> {
-    Ok(String::from_utf8_lossy(&command_at(cluster, asked, words).await?.stdout).into_owned())
+async fn text(cluster: &Cluster, via: &str, words: &[&str]) -> Result<String> {
+    Ok(String::from_utf8_lossy(&command_at(cluster, via, words).await?.stdout).into_owned())
 }
 
 fn exposure<'a>(screen: &'a Value, datacenter: &str) -> Option<&'a Value> {
@@ -66,13 +66,13 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
     }
     replicate(cluster, "dc-b", &ALL, &ALL).await?;
     let mut lines = Vec::new();
-    for asked in ALL {
+    for via in ALL {
         let mut last = None;
         let settled = async || {
-            last = ReplicationScreen::of(cluster, asked).await.ok().filter(|screen| is_settled(screen.value()));
+            last = ReplicationScreen::of(cluster, via).await.ok().filter(|screen| is_settled(screen.value()));
             last.is_some()
         };
-        wait_until(&format!("full replication according to {asked}"), CONVERGE_DEADLINE, settled).await?;
+        wait_until(&format!("full replication according to {via}"), CONVERGE_DEADLINE, settled).await?;
         let screen = last.context("a settled screen")?;
         let rows = screen.value()["datacenters"].as_array().context("datacenters")?.clone();
         for row in &rows {
@@ -83,7 +83,7 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
         let fixed = ["name", "control_leader", "nodes_live", "log_bytes", "catalog_position", "conflicts", "stale"];
         let of_row = |row: &Value| fixed.map(|field| row[field].clone()).to_vec();
         lines.push(rows.iter().map(of_row).collect::<Vec<_>>());
-        let is_zero = async || status_code(cluster, asked).await.is_ok_and(|code| code == Some(0));
+        let is_zero = async || status_code(cluster, via).await.is_ok_and(|code| code == Some(0));
         wait_until("an exit code of 0", CONVERGE_DEADLINE, is_zero).await?;
     }
     ensure!(lines[0] == lines[1] && lines[0] == lines[2], "the datacenters disagree: {lines:#?}");
@@ -107,7 +107,7 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
     waited.with_context(|| format!("{words:?} in\n{shown}"))?;
 
     // Slow down the link from dc-a to dc-b, so that these writes need 20 s. Only dc-b must fall behind.
-    for link in linked.asks("dc-b", "dc-a") {
+    for link in linked.request_links("dc-b", "dc-a") {
         link.set_rate(Direction::Backward, NonZeroU64::new(150_000));
     }
     for number in 0..3u64 {

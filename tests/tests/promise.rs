@@ -152,14 +152,14 @@ async fn check_winners(cluster: &Cluster, rivalry: &Rivalry) -> Result<()> {
 
 /// Checks that a datacenter lists exactly the conflicts that any datacenter detected. Compares the key, the kind, the
 /// ETag and both stamps of each.
-async fn check_conflicts(cluster: &Cluster, asked: &str, losses: &[Loss]) -> Result<()> {
+async fn check_conflicts(cluster: &Cluster, via: &str, losses: &[Loss]) -> Result<()> {
     let mut listed = Vec::new();
     let mut after: Option<String> = None;
     loop {
         let mut words =
             vec!["replication", "conflicts", "--bucket", FOUGHT_FOR, "--limit", CONFLICTS_AT_ONCE, "--json"];
         words.extend(after.iter().flat_map(|after| ["--after", after]));
-        let output = command_at(cluster, asked, &words).await?;
+        let output = command_at(cluster, via, &words).await?;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(output.status.success(), "{said}");
         listed.extend(serde_json::from_slice::<Vec<Value>>(&output.stdout)?);

@@ -144,10 +144,10 @@ async fn check_risk(cluster: &Cluster) -> Result<()> {
         text.starts_with("503") && text.contains(LOST) && text.contains("dc-c")
     };
     wait_until("dc-a naming what it waits for", SETTLED, is_shown).await.with_context(|| text.clone())?;
-    for asked in ["dc-a", "dc-b"] {
+    for via in ["dc-a", "dc-b"] {
         let mut shown = String::new();
         let is_shown = async || {
-            let Ok(screen) = ReplicationScreen::of(cluster, asked).await else { return false };
+            let Ok(screen) = ReplicationScreen::of(cluster, via).await else { return false };
             shown = screen.to_string();
             let own = &screen.value()["exposure"];
             let of_b = own.as_array().into_iter().flatten().find(|row| row["datacenter"] == "dc-b");
@@ -157,7 +157,7 @@ async fn check_risk(cluster: &Cluster) -> Result<()> {
                 && returning("returning_writes") > 0
                 && returning("returning_bytes") > 0
         };
-        let waited = wait_until(&format!("{asked} showing what is at risk"), SETTLED, is_shown).await;
+        let waited = wait_until(&format!("{via} showing what is at risk"), SETTLED, is_shown).await;
         waited.with_context(|| shown.clone())?;
     }
     let status = cluster.cli_at("dc-b", &["status"])?;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use meridian_tests::{
-    Cluster, ClusterOptions, Ledger, Load, LoadClient, Parting, Random, Scope, Shape, SyncAnswer, SyncFault,
+    Cluster, ClusterOptions, Ledger, Load, LoadClient, Parting, Random, Scope, Shape, SyncFault, SyncResponse,
     describing_body, files_ending, in_own_network, parting_wrapper, read_back, replicas_become_equal, set_timing,
     skipped, volumes, wait_until,
 };
@@ -85,11 +85,11 @@ impl Scene {
         Ok(())
     }
 
-    /// The volumes on `node`, with their states, as listed by `asked`.
-    fn states_of(&self, asked: &str, node: &str) -> Result<Vec<Value>> {
+    /// The volumes on `node`, with their states, as listed by `via`.
+    fn states_of(&self, via: &str, node: &str) -> Result<Vec<Value>> {
         let holds =
             |volume: &Value| volume["copies"].as_array().is_some_and(|all| all.iter().any(|c| c["node"] == node));
-        Ok(volumes(&self.cluster, asked)?.into_iter().filter(holds).collect())
+        Ok(volumes(&self.cluster, via)?.into_iter().filter(holds).collect())
     }
 }
 
@@ -237,7 +237,7 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let mirrors = all.iter().flat_map(|volume| volume["copies"].as_array().into_iter().flatten());
     let holder = mirrors.filter(|copy| copy["role"] == "mirror").find_map(|copy| copy["node"].as_str());
     let holder = holder.context("a volume has a mirror")?;
-    let asked = ["dc-b-1", "dc-b-2"].into_iter().find(|node| *node != holder).context("another node")?;
+    let via = ["dc-b-1", "dc-b-2"].into_iter().find(|node| *node != holder).context("another node")?;
     cluster.freeze(holder)?;
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--from", "dc-a", "--timeout", "1s"];
     let named = format!("the mirrors of node {holder}");
@@ -246,7 +246,7 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     // later, when other nodes take over the mirrors.
     let waited = wait_until("the node being named", Duration::from_secs(40), async || {
         said = cluster
-            .cli_at(asked, &words)
+            .cli_at(via, &words)
             .map_or_else(|error| error.to_string(), |output| String::from_utf8_lossy(&output.stderr).into_owned());
         said.contains(&named)
     });
@@ -332,8 +332,8 @@ async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()>
     let parting = Parting::of(&scene.cluster, primary)?;
     let load = scene.load();
     load.acknowledged(40).await?;
-    let led = |scene: &Scene, asked: &str| -> Result<Vec<Value>> {
-        let held = scene.states_of(asked, primary)?;
+    let led = |scene: &Scene, via: &str| -> Result<Vec<Value>> {
+        let held = scene.states_of(via, primary)?;
         Ok(held.into_iter().filter(|volume| volume["copies"][0]["node"] == primary).collect())
     };
     ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "the node has no open volume");
@@ -474,9 +474,9 @@ async fn a_failing_disk(
     scene.cluster.spawn(victim)?;
     load.acknowledged(40).await?;
     // Appends to some of the node's volumes have failed by now, so these volumes must get sealed.
-    let [asked, _] = others(victim);
+    let [via, _] = others(victim);
     wait_until("the seal of one of its volumes", MISSED, async || {
-        let Ok(held) = scene.states_of(asked, victim) else { return false };
+        let Ok(held) = scene.states_of(via, victim) else { return false };
         held.iter().any(|volume| volume["state"] == "sealed" || volume["state"] == "sealing")
     })
     .await?;
@@ -491,7 +491,7 @@ async fn a_failing_disk(
 async fn node_with_a_failed_sync() -> Result<()> {
     let mut fault = None;
     a_failing_disk("failed-fdatasync", |files| {
-        let planned = SyncFault::new(SyncAnswer::Failure, "3+", files)?;
+        let planned = SyncFault::new(SyncResponse::Failure, "3+", files)?;
         let words = planned.wrapper();
         fault = Some(planned);
         Ok(words)

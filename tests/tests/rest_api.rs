@@ -36,7 +36,7 @@ async fn the_openapi_document_matches_the_server() -> Result<()> {
     let signed = plain.signed(cluster.keys());
     let document = plain.json("/openapi.json").await?;
     ensure!(document["openapi"].as_str().context("a version")?.starts_with("3."));
-    let mut asked = 0;
+    let mut request_count = 0;
     for (path, operations) in document["paths"].as_object().context("paths")? {
         let example = example(path);
         for method in &METHODS {
@@ -64,11 +64,11 @@ async fn the_openapi_document_matches_the_server() -> Result<()> {
                 let needs_admin =
                     operations[method.as_str().to_lowercase()]["security"] == serde_json::json!([{ "sigv4": [] }]);
                 ensure!(!needs_admin || who != "anybody" || status == 403, "{what} is open to anybody: {status}");
-                asked += 1;
+                request_count += 1;
             }
         }
     }
-    ensure!(asked > 300, "only {asked} requests were made");
+    ensure!(request_count > 300, "only {request_count} requests were made");
     for path in
         ["/admin", "/admin/v1", "/admin/v2/status", "/admin/v1/nothing", "/dir", "/dir/", "/buckets2/a", "/api/v1/x/y"]
     {

@@ -1,4 +1,4 @@
-//! A datacenter restarts from an old copy of its disk (rule `rollback-detected`, fault 37). It must report this, and
+//! A datacenter restarts from an old copy of its disk (rule `rollback-detected`). It must report this, and
 //! continue with a new incarnation of its replication log and with new volumes. The other datacenters must lose
 //! nothing, and their read positions in its log (cursors) must not skip its later writes.
 //!
@@ -53,8 +53,8 @@ fn own_volumes(data: &Path) -> Result<BTreeMap<String, u64>> {
     Ok(found)
 }
 
-async fn is_held(cluster: &Cluster, asked: &str) -> bool {
-    let Ok(screen) = ReplicationScreen::of(cluster, asked).await else { return false };
+async fn is_held(cluster: &Cluster, via: &str) -> bool {
+    let Ok(screen) = ReplicationScreen::of(cluster, via).await else { return false };
     let held = |to| screen.lag("dc-a", to).is_ok_and(|lag| lag.state == "held" && lag.reason.contains("cursor"));
     held("dc-b") && held("dc-c") && screen.verdict() == "critical"
 }
@@ -97,9 +97,9 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
         ensure!(now == Some(*bytes), "the old volume {name} had {bytes} bytes and has {now:?}");
     }
 
-    for asked in ALL {
-        let shown = async || is_held(&cluster, asked).await;
-        wait_until(&format!("status of {asked} showing the streams of dc-a as held"), NOTICE_DEADLINE, shown).await?;
+    for via in ALL {
+        let shown = async || is_held(&cluster, via).await;
+        wait_until(&format!("status of {via} showing the streams of dc-a as held"), NOTICE_DEADLINE, shown).await?;
     }
     // The log of dc-a has now grown past the cursors of the others. Replication from it must still be held (stopped),
     // because the entries at those positions belong to another history.

@@ -113,8 +113,8 @@ async fn checksums_of_parts_and_objects_are_stored_and_verified() -> Result<()> 
     let a = cluster.s3("dc-a");
     a.create_bucket("sums").await?;
     let path = object_path("sums", "large");
-    let asked = [("x-amz-checksum-algorithm", "CRC32"), ("x-amz-checksum-type", "FULL_OBJECT")];
-    let started = a.call(Method::POST, &format!("{path}?uploads"), &asked, Bytes::new()).await?.ok()?;
+    let checksum_headers = [("x-amz-checksum-algorithm", "CRC32"), ("x-amz-checksum-type", "FULL_OBJECT")];
+    let started = a.call(Method::POST, &format!("{path}?uploads"), &checksum_headers, Bytes::new()).await?.ok()?;
     assert_eq!(started.header("x-amz-checksum-type"), Some("FULL_OBJECT"));
     let upload = started.elements("UploadId").pop().context("an upload id")?;
     let mut listed = String::new();

@@ -128,7 +128,7 @@ async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()
     let path = object_path(BUCKET, "far");
     // Each node has two proxied ports. The first carries logs; the second carries object data and forwarded requests.
     // Cut only the first. Cut it towards dc-c too, because dc-c would relay the log.
-    let logs = || linked.asks("dc-b", "dc-a").take(1).chain(linked.asks("dc-b", "dc-c").take(1));
+    let logs = || linked.request_links("dc-b", "dc-a").take(1).chain(linked.request_links("dc-b", "dc-c").take(1));
     sever(logs());
     let body: Vec<u8> = (0..12_000_000u32).map(|at| (at ^ (at >> 9)) as u8).collect();
     let after = token(&call(&a, Method::PUT, &path, "", body.clone()).await?.ok()?)?;

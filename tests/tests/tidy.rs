@@ -6,10 +6,14 @@ use std::path::{Path, PathBuf};
 
 /// A file with more lines is too long: split it.
 const LINES_MAX: usize = 800;
+/// The most characters in a line. rustfmt does not wrap comments and strings.
+const COLUMNS_MAX: usize = 120;
 /// Names that do not describe the content.
 const BANNED_NAMES: [&str; 6] = ["util", "utils", "common", "helper", "helpers", "manager"];
 /// Words that other projects do not use in this sense, and what to write instead.
-const BANNED_WORDS: [(&str, &str); 6] = [
+const BANNED_WORDS: [(&str, &str); 8] = [
+    ("answer", "response"),
+    ("somebody", "a client, a caller"),
     ("mend", "fix, repair"),
     ("told", "reported, notified"),
     ("lacks", "is missing"),
@@ -84,6 +88,17 @@ fn files_do_not_exceed_their_maximum_length() {
         .map(|(lines, path)| format!("{} has {lines} lines, at most {LINES_MAX}", shown(path)))
         .collect();
     demand_none("files that are too long", &long);
+}
+
+#[test]
+fn lines_do_not_exceed_their_maximum_width() {
+    let mut wide = Vec::new();
+    for path in rust_files(&root()) {
+        let text = fs::read_to_string(&path).unwrap();
+        let lines = text.lines().zip(1..).filter(|(line, _)| line.chars().count() > COLUMNS_MAX);
+        wide.extend(lines.map(|(_, number)| format!("{}:{number}", shown(&path))));
+    }
+    demand_none(&format!("lines with more than {COLUMNS_MAX} characters"), &wide);
 }
 
 #[test]

@@ -126,9 +126,9 @@ async fn an_administrator_learns_which_statement_decides() -> Result<()> {
     ann.put("photos", "a.jpg", "a picture").await?;
     // The command's result matches the gateway's decision.
     let reads = async |name: &str, s3: Option<&S3>| {
-        let asked = cluster.cli(&["user", "may", name, "s3:GetObject", "photos/a.jpg", "--json"])?;
-        let found: Value = serde_json::from_slice(&asked.stdout)?;
-        anyhow::ensure!(asked.status.success() == (found["allowed"] == true), "{asked:?}");
+        let may_output = cluster.cli(&["user", "may", name, "s3:GetObject", "photos/a.jpg", "--json"])?;
+        let found: Value = serde_json::from_slice(&may_output.stdout)?;
+        anyhow::ensure!(may_output.status.success() == (found["allowed"] == true), "{may_output:?}");
         if let Some(s3) = s3 {
             let read = s3.call(Method::GET, "/photos/a.jpg", &[], Bytes::new()).await?;
             anyhow::ensure!(read.status.is_success() == (found["allowed"] == true), "{}: {found}", read.status);

@@ -3,8 +3,8 @@
 //! The end of a connection is treated like bytes: a FIN or an RST reaches the other side after the bytes that were sent
 //! before it, and waits or is lost with them.
 //!
-//! Invariants: at most `BUFFER_SIZE_MAX` bytes and `PIECES_MAX` pieces are in transit; nothing is delivered after lost
-//! bytes; if the receiver disconnects, the sender's bytes are still read.
+//! Invariants: at most `BUFFER_SIZE_MAX` plus `EARLY_SIZE_MAX` bytes and `PIECES_MAX` pieces are in transit; nothing is
+//! delivered after lost bytes; if the receiver disconnects, the sender's bytes are still read.
 
 use std::sync::Arc;
 

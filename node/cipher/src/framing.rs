@@ -18,7 +18,7 @@ pub const BLOCK_SIZE: u32 = 64 << 10;
 pub const TAG_SIZE: u32 = 16;
 const FRAME_SIZE: u32 = BLOCK_SIZE + TAG_SIZE;
 
-/// Bytes of a stored chunk with `plain` plain bytes. `None` if it would be longer than a chunk can be.
+/// Bytes of a stored chunk with `plain` plain bytes. `None` if the result does not fit into a `u32`.
 pub fn stored_length(plain: u32) -> Option<u32> {
     plain.checked_add(plain.div_ceil(BLOCK_SIZE).checked_mul(TAG_SIZE)?)
 }

@@ -473,7 +473,7 @@ impl Writable {
             Some(length) => length,
             None => {
                 let length = self.end_of(&registry, &record, is_sole).await?;
-                // The replicas are fenced, and the length is not known yet.
+                // The replicas are fenced, and the length is not committed yet.
                 stop_point("seal-decided").await;
                 let command = Command::FinishSeal { volume, epoch, length };
                 let sealed = self.proposing.propose_volume(command).await?;

@@ -122,7 +122,7 @@ pub(crate) fn unavailable(error: impl std::fmt::Display) -> ObjectError {
 
 impl Linked {
     /// Runs a request to the source. Fails at once if the source failed to respond within the last `DOWN_FOR`.
-    async fn ask<T>(
+    async fn call_source<T>(
         &self,
         wait: Duration,
         request: impl Future<Output = Result<T, SourceError>>,
@@ -220,7 +220,7 @@ impl Imports {
                 }
             })
         };
-        let Some(id) = linked.ask(wait, named).await.map_err(unavailable)? else { return Ok(None) };
+        let Some(id) = linked.call_source(wait, named).await.map_err(unavailable)? else { return Ok(None) };
         let Some(head) = self.head(linked, wait, key, id.as_deref(), here).await? else { return Ok(None) };
         if version.is_some() || bucket.settings.versioning == Versioning::Off {
             return Ok(Some(Found { id, head }));
@@ -231,7 +231,7 @@ impl Imports {
         if !is_removed(head.version_id.as_deref()) {
             return Ok(Some(Found { id, head }));
         }
-        let versions = linked.ask(wait, source.versions_of(key.as_str())).await.map_err(unavailable)?;
+        let versions = linked.call_source(wait, source.versions_of(key.as_str())).await.map_err(unavailable)?;
         let current = versions.into_iter().find(|version| !is_removed(version.id.as_deref()));
         let Some(current) = current.filter(|current| current.etag.is_some()) else { return Ok(None) };
         let id = Some(current.id.unwrap_or_else(|| "null".to_owned()));
@@ -248,12 +248,14 @@ impl Imports {
         id: Option<&str>,
         here: &Here,
     ) -> Result<Option<ObjectHead>, ObjectError> {
-        match linked.ask(wait, linked.source.head(key.as_str(), id)).await {
+        match linked.call_source(wait, linked.source.head(key.as_str(), id)).await {
             Ok(head) => Ok(Some(head).filter(|head| differs(here, head))),
             // Deletions and delete markers at the source are left to the background passes. A response to HEAD
             // does not show whether the object or the whole bucket is missing.
             Err(error) if error.is_missing() || error.is_delete_marker() => {
-                if *here == Here::Nothing && !linked.ask(wait, linked.source.has_bucket()).await.map_err(unavailable)? {
+                if *here == Here::Nothing
+                    && !linked.call_source(wait, linked.source.has_bucket()).await.map_err(unavailable)?
+                {
                     return Err(unavailable("it has no such bucket any more"));
                 }
                 Ok(None)
@@ -316,7 +318,7 @@ impl OldStore for Imports {
 
     async fn list(&self, bucket: &BucketRow, request: &ListRequest) -> Result<Option<ListPage>, ObjectError> {
         let Some(linked) = self.linked(bucket)? else { return Ok(None) };
-        let listed = match linked.ask(4 * LOOK_WAIT, listing::list(&linked.source, request)).await {
+        let listed = match linked.call_source(4 * LOOK_WAIT, listing::list(&linked.source, request)).await {
             Ok(Some(listed)) => listed,
             Ok(None) => return without_source(bucket, SourceError::Invalid(OTHER_ORDER.to_owned())),
             Err(error) => return without_source(bucket, error),
@@ -337,7 +339,7 @@ impl OldStore for Imports {
         request: &ListVersionsRequest,
     ) -> Result<Option<VersionsPage>, ObjectError> {
         let Some(linked) = self.linked(bucket)? else { return Ok(None) };
-        let asked = async {
+        let fetch = async {
             let (source, mut page) = (&linked.source, VersionsThere::default());
             // The older versions of the key at which the last page ended.
             if let (Some(after), Some(_)) = (&request.after_key, &request.after_version) {
@@ -363,7 +365,7 @@ impl OldStore for Imports {
             (page.common_prefixes, page.next) = (listed.common_prefixes, listed.next);
             Ok::<_, SourceError>(Some(page))
         };
-        match linked.ask(4 * LOOK_WAIT, asked).await {
+        match linked.call_source(4 * LOOK_WAIT, fetch).await {
             Ok(Some(there)) => Ok(Some(versions_page(request, there))),
             Ok(None) => without_source(bucket, SourceError::Invalid(OTHER_ORDER.to_owned())),
             Err(error) => without_source(bucket, error),

@@ -54,7 +54,7 @@ pub struct ComparisonRequest {
     pub(crate) wanted: Wanted,
 }
 
-/// What a request asks for.
+/// The subject of a request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Wanted {
     Fingerprints(Vec<KeyRange>),
@@ -148,13 +148,13 @@ pub struct Comparison<P: Plant> {
     /// Ranges that differ, the next one last.
     differing: Vec<KeyRange>,
     /// The subject of the last request.
-    asked: Option<Asked>,
+    pending: Option<PendingRequest>,
     again: BTreeSet<Vec<u8>>,
     compared: Compared,
 }
 
 #[derive(Debug)]
-enum Asked {
+enum PendingRequest {
     /// The next part of the partition.
     Next(KeyRange),
     Divided(Vec<KeyRange>),
@@ -240,7 +240,7 @@ impl<P: Plant> Comparison<P> {
         let mut ranges_left = compared_ranges(machine.partition);
         ranges_left.reverse();
         let (differing, again) = (Vec::new(), BTreeSet::new());
-        Self { machine, plant, ranges_left, differing, asked: None, again, compared: Compared::default() }
+        Self { machine, plant, ranges_left, differing, pending: None, again, compared: Compared::default() }
     }
 
     pub fn compared(&self) -> Compared {
@@ -252,10 +252,10 @@ impl<P: Plant> Comparison<P> {
     /// # Errors
     /// `IndexError` when the store fails or a row of the partition's own state is damaged.
     pub fn next(&mut self, kv: &dyn KvRead) -> Result<Option<ComparisonRequest>, IndexError> {
-        let (wanted, asked) = if let Some(range) = self.differing.pop() {
+        let (wanted, pending) = if let Some(range) = self.differing.pop() {
             match range.divide(&row_keys(kv, &range, ROWS_IN_RANGE)?.0) {
-                Some(parts) => (Wanted::Fingerprints(parts.clone()), Asked::Divided(parts)),
-                None => (Wanted::Rows(range.clone()), Asked::Listed(range)),
+                Some(parts) => (Wanted::Fingerprints(parts.clone()), PendingRequest::Divided(parts)),
+                None => (Wanted::Rows(range.clone()), PendingRequest::Listed(range)),
             }
         } else if let Some(left) = self.ranges_left.pop() {
             let (_, reached) = row_keys(kv, &left, ROWS_IN_RANGE)?;
@@ -263,11 +263,11 @@ impl<P: Plant> Comparison<P> {
                 self.ranges_left.push(KeyRange { start: reached.clone(), end: left.end });
             }
             let range = KeyRange { start: left.start, end: reached };
-            (Wanted::Fingerprints(vec![range.clone()]), Asked::Next(range))
+            (Wanted::Fingerprints(vec![range.clone()]), PendingRequest::Next(range))
         } else {
             return Ok(None);
         };
-        self.asked = Some(asked);
+        self.pending = Some(pending);
         Ok(Some(ComparisonRequest { position: replica_position(kv, self.machine.datacenter)?, wanted }))
     }
 
@@ -279,15 +279,15 @@ impl<P: Plant> Comparison<P> {
     /// `IndexError` when the store fails or a row of the partition's own state is damaged.
     pub fn take(&mut self, kv: &dyn KvRead, reply: &ComparisonReply) -> Result<Vec<Difference>, IndexError> {
         let position = replica_position(kv, self.machine.datacenter)?;
-        match (self.asked.take(), &reply.found) {
-            (Some(Asked::Next(range)), Found::Fingerprints(theirs)) => {
+        match (self.pending.take(), &reply.found) {
+            (Some(PendingRequest::Next(range)), Found::Fingerprints(theirs)) => {
                 let ours = self.differing_in(kv, (&position, &reply.position), vec![range], theirs)?;
                 self.compared.rows += ours.rows;
             }
-            (Some(Asked::Divided(parts)), Found::Fingerprints(theirs)) => {
+            (Some(PendingRequest::Divided(parts)), Found::Fingerprints(theirs)) => {
                 self.differing_in(kv, (&position, &reply.position), parts, theirs)?;
             }
-            (Some(Asked::Listed(mut range)), Found::Rows { rows, reached }) => {
+            (Some(PendingRequest::Listed(mut range)), Found::Rows { rows, reached }) => {
                 let end = range.end.clone();
                 range.end = reached.clone().min(end.clone());
                 if range.end < end && range.end > range.start {

@@ -37,7 +37,7 @@ use crate::slot::Slot;
 const RAISE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The maximum number of concurrent membership queries in `has_reached`.
-const GROUPS_ASKED_MAX: usize = 64;
+const GROUP_REQUESTS_MAX: usize = 64;
 
 /// Settings of the partitions on this node.
 #[derive(Debug, Clone)]
@@ -180,7 +180,7 @@ impl Meta {
         let groups = all_partitions(self.inner.partitions).map(GroupId::partition).zip(self.members(plan));
         let mut reached = futures::stream::iter(groups)
             .map(|(group, members)| async move { self.inner.host.has_members(group, &members).await })
-            .buffer_unordered(GROUPS_ASKED_MAX);
+            .buffer_unordered(GROUP_REQUESTS_MAX);
         while let Some(is_reached) = reached.next().await {
             if !is_reached {
                 return false;
@@ -200,7 +200,7 @@ impl Meta {
         plan.partitions.iter().map(GroupMembers::from).chain([GroupMembers::from(plan)]).collect()
     }
 
-    /// Stamps and proposes one operation, and returns its outcome. `seen` is the greatest stamp of the chunks in the
+    /// Stamps and proposes one operation, and returns its outcome. `chunk_stamp_max` is the greatest chunk stamp in the
     /// operation (`Timestamp::ZERO` without any): the clock observes it before stamping (closed-before-watermark).
     /// Never returns `Outcome::Restamp`.
     ///
@@ -212,11 +212,11 @@ impl Meta {
         partition: PartitionId,
         request: RequestId,
         operation: Operation,
-        seen: Timestamp,
+        chunk_stamp_max: Timestamp,
     ) -> Result<Outcome, MetaError> {
         self.inner.requests.fetch_add(1, Ordering::Relaxed);
         // Boxed, so that this future does not further enlarge the callers' futures.
-        self.slot(partition)?.propose(request, operation, seen).boxed().await
+        self.slot(partition)?.propose(request, operation, chunk_stamp_max).boxed().await
     }
 
     /// A linearizable view: it includes everything that was acknowledged before this call. It reads the local replica

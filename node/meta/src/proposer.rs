@@ -50,14 +50,14 @@ pub(crate) struct Waiting {
     pub(crate) request: RequestId,
     pub(crate) operation: Operation,
     /// The greatest stamp of its chunks.
-    pub(crate) seen: Timestamp,
+    pub(crate) chunk_stamp_max: Timestamp,
     /// Encoded size, in bytes.
     pub(crate) size: usize,
-    pub(crate) ticket: Ticket,
+    pub(crate) caller: Caller,
 }
 
 /// The channel for a proposal's outcome, the deadline for its stamp, and its share of the queue's bytes.
-pub(crate) struct Ticket {
+pub(crate) struct Caller {
     pub(crate) reply: oneshot::Sender<Result<Outcome, MetaError>>,
     pub(crate) deadline: Instant,
     pub(crate) _share: OwnedSemaphorePermit,
@@ -72,20 +72,20 @@ pub(crate) enum EntryCommand {
 }
 
 /// An entry in flight.
-enum Flight {
-    Local(Vec<Flying>),
+enum ProposedEntry {
+    Local(Vec<Proposed>),
     Entry { reply: oneshot::Sender<Result<Response, MetaError>>, is_activity: bool },
 }
 
 /// A proposal in flight. It keeps what is needed to stamp and propose it again.
-struct Flying {
+struct Proposed {
     proposal: Proposal,
-    seen: Timestamp,
+    chunk_stamp_max: Timestamp,
     size: usize,
-    ticket: Ticket,
+    caller: Caller,
 }
 
-type Landed = (Flight, Result<Bytes, ProposeError>);
+type Completion = (ProposedEntry, Result<Bytes, ProposeError>);
 
 pub(crate) struct Proposer {
     pub(crate) datacenter: DatacenterId,
@@ -135,7 +135,7 @@ impl Proposer {
         self.queue.close();
         while let Some(work) = self.pushed_back.pop_front().or_else(|| self.queue.try_recv().ok()) {
             match work {
-                Work::Local(waiting) => waiting.ticket.refuse(MetaError::Stopped),
+                Work::Local(waiting) => waiting.caller.refuse(MetaError::Stopped),
                 Work::Entry { reply, .. } => {
                     let _ = reply.send(Err(MetaError::Stopped));
                 }
@@ -144,19 +144,19 @@ impl Proposer {
     }
 
     async fn propose_all(&mut self) {
-        let mut in_flight: FuturesOrdered<BoxFuture<'static, Landed>> = FuturesOrdered::new();
+        let mut in_flight: FuturesOrdered<BoxFuture<'static, Completion>> = FuturesOrdered::new();
         let mut stop = self.stop.clone();
         loop {
             let has_room = in_flight.len() < ENTRIES_IN_FLIGHT_MAX;
             tokio::select! {
                 biased;
                 () = stopped(&mut stop) => return,
-                Some((flight, result)) = in_flight.next() => self.land(flight, result),
+                Some((proposed_entry, result)) = in_flight.next() => self.complete(proposed_entry, result),
                 work = next_work(&mut self.pushed_back, &mut self.queue), if has_room => {
                     let Some(work) = work else { return };
                     // Other tasks that are ready run first, so that their proposals join the same entry.
                     yield_now().await;
-                    if let Some(entry) = self.launch(work).await {
+                    if let Some(entry) = self.propose_work(work).await {
                         in_flight.push_back(entry);
                     }
                 }
@@ -165,16 +165,16 @@ impl Proposer {
     }
 
     /// Stamps and proposes `work`; if it is a proposal, others that wait join it. Returns `None` if all were refused.
-    async fn launch(&mut self, work: Work) -> Option<BoxFuture<'static, Landed>> {
+    async fn propose_work(&mut self, work: Work) -> Option<BoxFuture<'static, Completion>> {
         match work {
-            Work::Entry { command, reply } => self.launch_entry(command, reply),
+            Work::Entry { command, reply } => self.propose_entry(command, reply),
             Work::Local(first) => {
                 let batch = self.gather(first);
                 if let Err(error) = self.check_serving() {
-                    batch.into_iter().for_each(|waiting| waiting.ticket.refuse(error.clone()));
+                    batch.into_iter().for_each(|waiting| waiting.caller.refuse(error.clone()));
                     return None;
                 }
-                self.launch_local(batch).await
+                self.propose_local(batch).await
             }
         }
     }
@@ -187,7 +187,7 @@ impl Proposer {
         while let Some(work) = next {
             match work {
                 // Its caller has cancelled before it was stamped, so it is dropped.
-                Work::Local(waiting) if waiting.ticket.reply.is_closed() => {}
+                Work::Local(waiting) if waiting.caller.reply.is_closed() => {}
                 Work::Local(waiting) if batch.is_empty() || size + waiting.size <= ENTRY_SIZE_TARGET => {
                     size += waiting.size;
                     batch.push(*waiting);
@@ -205,38 +205,43 @@ impl Proposer {
         batch
     }
 
-    async fn launch_local(&mut self, batch: Vec<Waiting>) -> Option<BoxFuture<'static, Landed>> {
-        if let Some(seen) = batch.iter().map(|waiting| waiting.seen).max() {
+    async fn propose_local(&mut self, batch: Vec<Waiting>) -> Option<BoxFuture<'static, Completion>> {
+        if let Some(chunk_stamp_max) = batch.iter().map(|waiting| waiting.chunk_stamp_max).max() {
             // A mutation must be stamped above its chunks (closed-before-watermark).
-            self.clock.observe(seen);
+            self.clock.observe(chunk_stamp_max);
         }
         let (mut proposals, mut rest) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-        for Waiting { request, operation, seen, size, ticket } in batch {
-            match self.stamp(ticket.deadline).await {
+        for Waiting { request, operation, chunk_stamp_max, size, caller } in batch {
+            match self.stamp(caller.deadline).await {
                 Ok(timestamp) => {
                     proposals.push(Proposal { request, stamp: Stamp::new(timestamp, self.datacenter), operation });
-                    rest.push((seen, size, ticket));
+                    rest.push((chunk_stamp_max, size, caller));
                 }
-                Err(error) => ticket.refuse(error),
+                Err(error) => caller.refuse(error),
             }
         }
         if proposals.is_empty() {
             return None;
         }
         let command = Command::Local(proposals);
-        let landing = self.group.propose(command.encode());
+        let applied = self.group.propose(command.encode());
         let Command::Local(proposals) = command else { unreachable!("built above") };
-        let flying = proposals.into_iter().zip(rest);
-        let flying = flying.map(|(proposal, (seen, size, ticket))| Flying { proposal, seen, size, ticket });
-        let flight = Flight::Local(flying.collect());
-        Some(Box::pin(async move { (flight, landing.await) }))
+        let proposed = proposals.into_iter().zip(rest);
+        let proposed = proposed.map(|(proposal, (chunk_stamp_max, size, caller))| Proposed {
+            proposal,
+            chunk_stamp_max,
+            size,
+            caller,
+        });
+        let proposed_entry = ProposedEntry::Local(proposed.collect());
+        Some(Box::pin(async move { (proposed_entry, applied.await) }))
     }
 
-    fn launch_entry(
+    fn propose_entry(
         &mut self,
         command: EntryCommand,
         reply: oneshot::Sender<Result<Response, MetaError>>,
-    ) -> Option<BoxFuture<'static, Landed>> {
+    ) -> Option<BoxFuture<'static, Completion>> {
         if reply.is_closed() {
             return None;
         }
@@ -251,8 +256,8 @@ impl Proposer {
             EntryCommand::Close(at) => Command::Close(at),
             EntryCommand::Plain(command) => command,
         };
-        let landing = self.group.propose(command.encode());
-        Some(Box::pin(async move { (Flight::Entry { reply, is_activity }, landing.await) }))
+        let applied = self.group.propose(command.encode());
+        Some(Box::pin(async move { (ProposedEntry::Entry { reply, is_activity }, applied.await) }))
     }
 
     /// Lets the clock observe the entry's timestamps before it is proposed, so that `apply` refuses no later local
@@ -317,47 +322,47 @@ impl Proposer {
     }
 
     /// Responds to all callers that wait for an entry.
-    fn land(&mut self, flight: Flight, result: Result<Bytes, ProposeError>) {
+    fn complete(&mut self, proposed_entry: ProposedEntry, result: Result<Bytes, ProposeError>) {
         let response = self.open(result);
-        match flight {
-            Flight::Entry { reply, is_activity } => {
+        match proposed_entry {
+            ProposedEntry::Entry { reply, is_activity } => {
                 if is_activity && response.is_ok() {
                     self.activity.notify_one();
                 }
                 let _ = reply.send(response);
             }
-            Flight::Local(proposals) => match response {
+            ProposedEntry::Local(proposals) => match response {
                 Ok(Response::Local(outcomes)) if outcomes.len() == proposals.len() => {
                     self.activity.notify_one();
-                    self.land_local(proposals, outcomes);
+                    self.complete_local(proposals, outcomes);
                 }
                 Ok(other) => {
                     let reason = format!("{} proposals returned {other:?}", proposals.len());
                     tracing::error!(partition = %self.partition, reason, "unexpected response of a partition");
                     let error = MetaError::Damaged { partition: self.partition, reason };
-                    proposals.into_iter().for_each(|flying| flying.ticket.refuse(error.clone()));
+                    proposals.into_iter().for_each(|proposed| proposed.caller.refuse(error.clone()));
                 }
-                Err(error) => proposals.into_iter().for_each(|flying| flying.ticket.refuse(error.clone())),
+                Err(error) => proposals.into_iter().for_each(|proposed| proposed.caller.refuse(error.clone())),
             },
         }
     }
 
-    fn land_local(&mut self, proposals: Vec<Flying>, outcomes: Vec<Outcome>) {
+    fn complete_local(&mut self, proposals: Vec<Proposed>, outcomes: Vec<Outcome>) {
         let mut again = Vec::new();
-        for (Flying { proposal, seen, size, ticket }, outcome) in proposals.into_iter().zip(outcomes) {
+        for (Proposed { proposal, chunk_stamp_max, size, caller }, outcome) in proposals.into_iter().zip(outcomes) {
             match outcome {
                 // stamps-only-rise: `apply` refused the stamp and changed nothing; the same request gets a later one.
-                Outcome::Restamp { above } if Instant::now() < ticket.deadline => {
+                Outcome::Restamp { above } if Instant::now() < caller.deadline => {
                     self.clock.observe(above);
                     let Proposal { request, operation, .. } = proposal;
-                    again.push(Work::Local(Box::new(Waiting { request, operation, seen, size, ticket })));
+                    again.push(Work::Local(Box::new(Waiting { request, operation, chunk_stamp_max, size, caller })));
                 }
-                Outcome::Restamp { above } => ticket.refuse(MetaError::Clock {
+                Outcome::Restamp { above } => caller.refuse(MetaError::Clock {
                     partition: self.partition,
                     reason: format!("no stamp above {above} in time"),
                 }),
                 outcome => {
-                    let _ = ticket.reply.send(Ok(outcome));
+                    let _ = caller.reply.send(Ok(outcome));
                 }
             }
         }
@@ -376,7 +381,7 @@ impl Proposer {
     }
 }
 
-impl Ticket {
+impl Caller {
     fn refuse(self, error: MetaError) {
         let _ = self.reply.send(Err(error)); // the caller may have cancelled
     }

@@ -23,7 +23,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::MetaError;
-use crate::proposer::{EntryCommand, Ticket, Waiting, Work};
+use crate::proposer::{Caller, EntryCommand, Waiting, Work};
 
 /// Most proposals that wait for their partition.
 pub(crate) const PROPOSALS_WAITING_MAX: usize = 4096;
@@ -48,7 +48,7 @@ pub(crate) struct Slot {
 /// A request that is forwarded to the leader of a partition. Variants are numbered, so new ones are added at the end.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Request {
-    Local { request: RequestId, operation: Box<Operation>, seen: Timestamp },
+    Local { request: RequestId, operation: Box<Operation>, chunk_stamp_max: Timestamp },
     Close(Timestamp),
     WriteFreeze { bucket: BucketId, attempt: WriteFreezeAttempt, raised: bool },
     Settle { bucket: BucketId, attempt: WriteFreezeAttempt, home: BucketHome },
@@ -112,7 +112,7 @@ impl Slot {
         &self,
         request: RequestId,
         operation: Operation,
-        seen: Timestamp,
+        chunk_stamp_max: Timestamp,
     ) -> Result<Outcome, MetaError> {
         let partition = self.partition;
         let size = postcard::experimental::serialized_size(&operation).expect("our types serialise into memory");
@@ -122,19 +122,19 @@ impl Slot {
         self.check_disk()?;
         if self.is_led_elsewhere() {
             let operation = Box::new(operation);
-            return match self.forward(&Request::Local { request, operation, seen }).await? {
+            return match self.forward(&Request::Local { request, operation, chunk_stamp_max }).await? {
                 Reply::Outcome(outcome) => Ok(outcome),
                 other => Err(self.unexpected_response("a proposal", &other)),
             };
         }
-        self.propose_here(request, operation, seen, size).await
+        self.propose_here(request, operation, chunk_stamp_max, size).await
     }
 
     async fn propose_here(
         &self,
         request: RequestId,
         operation: Operation,
-        seen: Timestamp,
+        chunk_stamp_max: Timestamp,
         size: usize,
     ) -> Result<Outcome, MetaError> {
         let partition = self.partition;
@@ -145,8 +145,8 @@ impl Slot {
         let (reply, result) = oneshot::channel();
         // The deadline for the stamp is earlier than the caller's, so that the caller gets the clock's error instead of
         // a timeout.
-        let ticket = Ticket { reply, deadline: Instant::now() + self.wait.mul_f32(STAMP_WAIT_SHARE), _share: share };
-        self.enqueue(Work::Local(Box::new(Waiting { request, operation, seen, size, ticket })))?;
+        let caller = Caller { reply, deadline: Instant::now() + self.wait.mul_f32(STAMP_WAIT_SHARE), _share: share };
+        self.enqueue(Work::Local(Box::new(Waiting { request, operation, chunk_stamp_max, size, caller })))?;
         self.await_reply(result).await
     }
 
@@ -350,9 +350,9 @@ impl Slot {
 impl ForwardHandler for Slot {
     async fn handle(&self, body: Bytes) -> Result<Bytes, String> {
         let reply = match decode_forwarded(&body)? {
-            Request::Local { request, operation, seen } => {
+            Request::Local { request, operation, chunk_stamp_max } => {
                 let size = body.len();
-                self.propose_here(request, *operation, seen, size).await.map(Reply::Outcome)
+                self.propose_here(request, *operation, chunk_stamp_max, size).await.map(Reply::Outcome)
             }
             Request::Close(at) => self.close_here(at).await.map(Reply::Closed),
             Request::Settle { bucket, attempt, home } => {

@@ -5,8 +5,8 @@
 //! home. Each node checks the freezes periodically. It aborts the attempts that it coordinated before its last restart.
 //! The catalog's leader also aborts attempts of other nodes that have lasted for `ABANDONED_AFTER`. An attempt can
 //! commit only while it holds its write freeze in the catalog, so lifting that freeze aborts it. The leader of a frozen
-//! partition asks the attempt's datacenter for the outcome, and lifts the freeze when the attempt is over. So lifting
-//! needs no notification, and does not rely on clocks. The write freezes of a deleted bucket are permanent: the
+//! partition queries the attempt's datacenter for the outcome, and lifts the freeze when the attempt is over. So
+//! lifting needs no notification, and does not rely on clocks. The write freezes of a deleted bucket are permanent: the
 //! partition records this once, and later rounds skip them.
 //!
 //! Invariants: a write freeze is lifted only after the coordinating datacenter's catalog has reported the outcome.

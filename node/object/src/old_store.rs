@@ -202,7 +202,7 @@ impl Inner {
             Some(VersionName::Own(version)) => queries::version_row(&view, bucket.id, key, *version),
             Some(VersionName::Original(id)) => queries::imported_row(&view, bucket.id, key, id),
         };
-        // The old store need not be asked in two cases. A version with an id is immutable, so a local row is current.
+        // The old store need not be queried in two cases. A version with an id is immutable, so a local row is current.
         // And an id that was generated here can't exist in the old store.
         let has_id = version.is_some_and(|version| *version != VersionName::Own(VersionId::Null));
         let is_own = matches!(version, Some(VersionName::Own(id @ VersionId::Stamp(_))) if !id.is_imported());

@@ -5,7 +5,7 @@
 //! positions of its logs, and how far it has applied the logs of the other datacenters. The catalog of the coordinating
 //! datacenter is frozen first, and decides the outcome. The agreed change commits only while this attempt holds the
 //! catalog's freeze, and the same entry releases that freeze. The coordinator may fail, or may not reach all members.
-//! Each frozen partition then asks that catalog for the outcome, and lifts its freeze itself (`left_write_freezes`).
+//! Each frozen partition then queries that catalog for the outcome, and lifts its freeze itself (`left_write_freezes`).
 //!
 //! Invariants: the catalog's freeze is raised only once. It is raised and lifted before those of the partitions. A
 //! freeze is lifted only when its attempt can no longer commit, so it stays while the catalog is unreachable. The entry

@@ -3,8 +3,8 @@
 //!
 //! A copy is read from one checkpoint, in parts (`snapshot`). The sender keeps the checkpoint, and the receiver keeps
 //! the parts that it has received, so a copy resumes after a broken link. Entries after the checkpoint stay in the log
-//! until the member has them. The leader also asks the other voters to keep these entries, in case one of them becomes
-//! the next leader.
+//! until the member has them. The leader also requests the other voters to keep these entries, in case one of them
+//! becomes the next leader.
 //!
 //! Invariants: a group sends one checkpoint and receives one copy at a time. A copy that is idle for `IDLE_MAX` is
 //! dropped, because a checkpoint pins the overwritten rows of all groups on disk. A part's rows are used only after its
@@ -42,7 +42,7 @@ pub(crate) struct Copies {
     incoming: Mutex<Option<Incoming>>,
     /// The leader's request to keep the log: the last entry that no member needs, and when the request arrived.
     hold: Mutex<Option<(u64, Instant)>>,
-    /// Notified when a copy begins, or when the leader asks this voter to keep its log.
+    /// Notified when a copy begins, or when the leader requests this voter to keep its log.
     pub changed: Notify,
 }
 

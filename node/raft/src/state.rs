@@ -64,7 +64,7 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// `hold` is dropped together with the state machine. This tells the `RaftHost` that the store is no longer in use.
+    /// `hold` is dropped together with the state machine. The `RaftHost` then knows that the store is unused.
     pub(crate) fn open(
         store: Store,
         group: GroupId,

@@ -6,7 +6,8 @@
 //! takes a snapshot, which is cheap because it is only a view of the store.
 //!
 //! Invariants: if a member responds or is being sent a snapshot, the entries that it needs are kept until they reach
-//! `HELD_BYTES_MAX`. The leader asks the other voters to keep them too. The task does not wake while the group is idle.
+//! `HELD_BYTES_MAX`. The leader requests the other voters to keep them too. The task does not wake while the group is
+//! idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,8 +25,8 @@ use crate::types::Raft;
 
 /// Entries that are kept for slightly lagging followers when the log is trimmed by bytes.
 const ENTRIES_KEPT: u64 = 64;
-/// While entries are held for a member, the trim is retried this often, and the other voters are asked again to hold
-/// them.
+/// While entries are held for a member, the trim is retried this often, and the other voters are requested again to
+/// hold them.
 const HELD_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum bytes of log that are held for a member. A member that needs more is sent a new snapshot.
 const HELD_BYTES_MAX: u64 = 4 << 30;

@@ -80,7 +80,7 @@ async fn counted(
     Ok(())
 }
 
-/// Advances this datacenter's closed timestamp to at least `through`. The other datacenters need it to tell that they
+/// Advances this datacenter's closed timestamp to at least `through`. The other datacenters need it to know that they
 /// have all writes up to `through`.
 async fn close_through(inner: &Inner, through: Timestamp) {
     let mut closed = inner.closed_for_acks.lock().await;

@@ -87,7 +87,7 @@ impl Replication {
     /// in the result.
     pub async fn conflicts(&self, query: &ConflictQuery) -> Result<ConflictPage, ReplicationError> {
         let limit = query.limit.clamp(1, CONFLICTS_PAGE_MAX);
-        let asked = self.inner.sources.all().into_iter().map(|source| async move {
+        let requests = self.inner.sources.all().into_iter().map(|source| async move {
             let request = ConflictsRequest {
                 caller: self.inner.config.local.caller(),
                 bucket: query.bucket.as_ref().map_or(String::new(), ToString::to_string),
@@ -100,7 +100,7 @@ impl Replication {
             let reply = call(deadline, request, |request| async move { client.conflicts(request).await }).await;
             (source, reply)
         });
-        let (own, others) = futures::join!(self.own_conflicts(query), join_all(asked));
+        let (own, others) = futures::join!(self.own_conflicts(query), join_all(requests));
         let (own, mut merged, mut not_asked) = (own?, Merged::default(), Vec::new());
         let stamped = own
             .conflicts

@@ -172,7 +172,7 @@ impl Replication {
             after,
             limit: limit as u32,
         };
-        let asked = inner.siblings.iter().map(|sibling| {
+        let requests = inner.siblings.iter().map(|sibling| {
             let request = request.clone();
             async move {
                 let (mut client, deadline) = (sibling.comparison_client(), inner.config.limits.call_deadline);
@@ -184,7 +184,7 @@ impl Replication {
                 listed.map_err(|reason| format!("{}: {reason}", sibling.name))
             }
         });
-        let (own, others) = futures::join!(inner.led_backlog(&request), join_all(asked));
+        let (own, others) = futures::join!(inner.led_backlog(&request), join_all(requests));
         let (mut parts, mut silent) = (Vec::new(), Vec::new());
         let own = own.map_err(|reason| format!("this node: {reason}"));
         for part in others.into_iter().chain([own]) {

@@ -66,7 +66,7 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
     let targets = Targets::default();
     let mut fetches = JoinSet::new();
     let (mut known_version, mut sealed) = (0, SealedVolumes::default());
-    let mut asked_before = source.id();
+    let mut previous_via = source.id();
     let mut backoff = Backoff::new(limits.backoff_min, limits.backoff_max);
     loop {
         while let Some(ended) = fetches.try_join_next() {
@@ -83,7 +83,7 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
             }
         };
         let is_relayed = via.id() != source.id();
-        if std::mem::replace(&mut asked_before, via.id()) != via.id() {
+        if std::mem::replace(&mut previous_via, via.id()) != via.id() {
             // Versions and tokens of another datacenter's lists are meaningless.
             (known_version, sealed) = (0, SealedVolumes::default());
             if !is_relayed {
@@ -120,8 +120,8 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
                     let relay = MirrorRelay::new(Arc::clone(&via), &reply.volumes);
                     source.set_mirror_relay(Some(relay.and(source.mirror_relay().as_deref())));
                 }
-                let asked = (!is_relayed).then_some(link.node);
-                match take_report(&inner, &source, &targets, &reply, (asked, &had, sealed_known)).await {
+                let queried_node = (!is_relayed).then_some(link.node);
+                match take_report(&inner, &source, &targets, &reply, (queried_node, &had, sealed_known)).await {
                     Ok((volumes, is_whole)) => {
                         via.responded(&link);
                         source.known_volumes.lock().take(&reply);
@@ -182,7 +182,7 @@ fn take_map(inner: &Arc<Inner>, source: &Source, tasks: &mut JoinSet<()>, bytes:
     }
 }
 
-/// Processes a volume list from the source's node `asked`, or from a relay if `asked` is `None`. Creates the files of
+/// Processes a volume list from `queried_node` of the source, or from a relay if that is `None`. Creates the files of
 /// new mirrors, then updates the watermark. Returns the volumes to fetch, and whether that list is complete. A mirror
 /// that can't be created now is shown and retried with the next report, and delays no other.
 async fn take_report(
@@ -190,9 +190,9 @@ async fn take_report(
     source: &Source,
     targets: &Targets,
     reply: &VolumesReply,
-    (asked, had, sealed_known): (Option<NodeId>, &Lengths, u64),
+    (queried_node, had, sealed_known): (Option<NodeId>, &Lengths, u64),
 ) -> Result<(Vec<RemoteVolume>, bool), String> {
-    let is_relayed = asked.is_none();
+    let is_relayed = queried_node.is_none();
     let check = |info| check_volume(info, source.id(), is_relayed);
     // A relay also names mirrors that the source has not reported since its start.
     let listed = reply.volumes.iter().filter(|info| !is_relayed || !info.unreported);
@@ -224,7 +224,7 @@ async fn take_report(
         volumes: volumes.iter().map(|volume| volume_report(volume, unassigned.contains(&volume.id))).collect(),
     };
     source.update(|facts| {
-        facts.blob_lane = LaneState::Answered;
+        facts.blob_lane = LaneState::Responding;
         if !is_relayed {
             facts.primaries.extend(volumes.iter().map(|volume| (volume.id, volume.primary)));
         }
@@ -247,7 +247,7 @@ async fn take_report(
             // Only the primary knows the committed length. Another node may report a length that the local mirror has
             // already passed. After a power failure not even the primary knows that length until its secondaries have
             // responded.
-            let knows = asked == Some(volume.primary) && !volume.unsettled;
+            let knows = queried_node == Some(volume.primary) && !volume.unsettled;
             let had = if knows { had.get(&volume.id).copied().unwrap_or(0) } else { 0 };
             take_mirror_state(inner, facts, volume, had);
         }
@@ -420,7 +420,7 @@ fn start_fetch(
             volume: volume.id,
             generation: volume.generation,
             primary: source.facts.lock().primaries.get(&volume.id).copied().unwrap_or(volume.primary),
-            unanswered: AtomicUsize::new(0),
+            failed_attempts: AtomicUsize::new(0),
         };
         fetches.spawn(fetch.run(have));
     }

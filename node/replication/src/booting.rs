@@ -1,5 +1,5 @@
-//! Before a booting node starts any group, it asks other nodes for their clocks (stamps-below-durable-bound), and for
-//! the last boot that they remember of it (rollback-detected).
+//! Before a booting node starts any group, it queries other nodes for their clocks (stamps-below-durable-bound), and
+//! for the last boot that they remember of it (rollback-detected).
 //!
 //! A booting node with a wrong clock has no monotonic history to compare it with, and a node whose disk was restored to
 //! an earlier state can't detect that by itself. So it queries other nodes, for a limited time. They respond as soon as
@@ -148,28 +148,28 @@ pub async fn query_peers(
     disk: DiskState,
 ) -> Result<PeerReports, ReplicationError> {
     let until = Instant::now() + QUERY_WAIT_MAX;
-    let mut asked = FuturesUnordered::new();
+    let mut requests = FuturesUnordered::new();
     for peer in &config.peers {
-        asked.push(ask((config, identity, clock, disk), &peer.name, &peer.nodes, None));
+        requests.push(query_peer((config, identity, clock, disk), &peer.name, &peer.nodes, None));
     }
     for sibling in &config.siblings {
         let nodes = std::slice::from_ref(sibling);
-        asked.push(ask((config, identity, clock, disk), &config.datacenter_name, nodes, Some(sibling.node)));
+        requests.push(query_peer((config, identity, clock, disk), &config.datacenter_name, nodes, Some(sibling.node)));
     }
     let (mut reports, mut siblings_ms, mut others_ms) = (PeerReports::default(), Vec::new(), Vec::new());
     // Responses within the time limit count; the other requests are dropped.
-    while let Ok(Some(outcome)) = tokio::time::timeout_at(until, asked.next()).await {
+    while let Ok(Some(outcome)) = tokio::time::timeout_at(until, requests.next()).await {
         let Response { replies, offset_ms, sibling } = match outcome? {
-            Answer::Response(response) => *response,
-            Answer::Refused => {
+            QueryOutcome::Response(response) => *response,
+            QueryOutcome::Refused => {
                 reports.refusals += 1;
                 continue;
             }
-            Answer::Removed => {
+            QueryOutcome::Removed => {
                 reports.is_removed = true;
                 continue;
             }
-            Answer::Forgotten => continue,
+            QueryOutcome::Forgotten => continue,
         };
         let mut map_version = 0;
         for reply in &replies {
@@ -192,7 +192,7 @@ pub async fn query_peers(
 }
 
 /// Another node's response to a request of this node.
-enum Answer {
+enum QueryOutcome {
     Response(Box<Response>),
     /// It does not know this node's certificate.
     Refused,
@@ -214,12 +214,12 @@ struct Response {
 
 /// Queries `nodes` in turn until one replies. If this node's disk is unused, also queries each remaining node once. One
 /// of them may remember a later boot, and all must learn that a disk was lost.
-async fn ask(
+async fn query_peer(
     (config, identity, clock, disk): (&ReplicationConfig, &Identity, &HybridClock, DiskState),
     datacenter: &DatacenterName,
     nodes: &[PeerNode],
     sibling: Option<NodeId>,
-) -> Result<Answer, ReplicationError> {
+) -> Result<QueryOutcome, ReplicationError> {
     let channels = nodes.iter().map(|node| {
         let name = server_name(&node.name, datacenter);
         config.dialer.channel(&node.grpc, identity, &name, &config.timings)
@@ -236,15 +236,15 @@ async fn ask(
                     let others = channels.iter().enumerate().filter(|(other, _)| unused_disk && *other != index);
                     let others = join_all(others.map(|(_, channel)| boot(channel, request.clone()))).await;
                     let replies = std::iter::once(reply).chain(others.into_iter().flatten()).collect();
-                    return Ok(Answer::Response(Box::new(Response { replies, offset_ms, sibling })));
+                    return Ok(QueryOutcome::Response(Box::new(Response { replies, offset_ms, sibling })));
                 }
                 Err(status) if is_forgotten(&status) => {
                     clock.give_up(); // the node still serves reads of data that only it has
-                    return Ok(Answer::Forgotten);
+                    return Ok(QueryOutcome::Forgotten);
                 }
-                Err(status) if status.code() == Code::Unauthenticated => return Ok(Answer::Removed),
+                Err(status) if status.code() == Code::Unauthenticated => return Ok(QueryOutcome::Removed),
                 Err(status) if sibling.is_some() && status.code() == Code::PermissionDenied => {
-                    return Ok(Answer::Refused);
+                    return Ok(QueryOutcome::Refused);
                 }
                 Err(_) => {}
             }

@@ -164,7 +164,7 @@ pub async fn serve_bulk(
     let _ = tokio::time::timeout(SHUTDOWN_GRACE, graceful.shutdown()).await;
 }
 
-type Answer = Response<Full<Bytes>>;
+type HttpResponse = Response<Full<Bytes>>;
 
 /// Serves forwarded requests of other datacenters' clients.
 pub type ForwardHandler =
@@ -207,7 +207,7 @@ fn last_refusal(status: StatusCode, reason: &str) -> Response<PortBody> {
     refusal
 }
 
-async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch::Receiver<bool>) -> Answer {
+async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch::Receiver<bool>) -> HttpResponse {
     if request.method() == Method::DELETE {
         return delete(volumes, request.uri().path()).await;
     }
@@ -250,7 +250,7 @@ async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch
 }
 
 /// Deletes a needle on this node only.
-async fn delete(volumes: &VolumeSet, path: &str) -> Answer {
+async fn delete(volumes: &VolumeSet, path: &str) -> HttpResponse {
     let Some(fid) = path.strip_prefix("/v1/needle/").and_then(|fid| fid.parse::<Fid>().ok()) else {
         return refuse(StatusCode::BAD_REQUEST, "no such path");
     };
@@ -287,7 +287,7 @@ async fn await_bytes(
     }
 }
 
-fn refuse(status: StatusCode, reason: &str) -> Answer {
+fn refuse(status: StatusCode, reason: &str) -> HttpResponse {
     let mut response = Response::new(Full::new(Bytes::copy_from_slice(reason.as_bytes())));
     *response.status_mut() = status;
     response
@@ -433,7 +433,7 @@ mod tests {
     }
 
     /// Sends a request to a port that allows `slots` forwarded requests. Returns the response and the port's semaphore.
-    async fn ask(path: &str, slots: usize, gateway: ForwardHandler) -> (Response<Incoming>, Arc<Semaphore>) {
+    async fn round_trip(path: &str, slots: usize, gateway: ForwardHandler) -> (Response<Incoming>, Arc<Semaphore>) {
         let slots = Arc::new(Semaphore::new(slots));
         let (near, far) = tokio::io::duplex(64 << 10);
         let served = Arc::clone(&slots);
@@ -456,7 +456,7 @@ mod tests {
             ("/v1/s3/b/k", 0, 503, "its maximum of requests"),
             ("/v1/s3", 1, 400, "no such path"),
         ] {
-            let (reply, _) = ask(path, slots, Arc::clone(&starting)).await;
+            let (reply, _) = round_trip(path, slots, Arc::clone(&starting)).await;
             assert!(reply.status() == status && reply.headers()[CONNECTION] == "close", "{path}: {reply:?}");
             assert!(!reply.headers().contains_key(RESPONDED_HEADER), "{path}");
             let text = reply.into_body().collect().await.unwrap().to_bytes();
@@ -474,7 +474,7 @@ mod tests {
             let body = held.lock().unwrap().take().unwrap();
             Box::pin(async move { Some(Response::new(body)) })
         });
-        let (reply, slots) = ask("/v1/s3/b/k", 1, gateway).await;
+        let (reply, slots) = round_trip("/v1/s3/b/k", 1, gateway).await;
         assert!(reply.headers().contains_key(RESPONDED_HEADER));
         assert_eq!(slots.available_permits(), 0);
         sender.try_send(Bytes::from_static(b"all of it")).unwrap();

@@ -51,7 +51,7 @@ impl Inner {
     /// Requests that all other nodes of this datacenter close their volumes at `at`. If `at` is zero, only reads their
     /// clocks.
     async fn query_siblings(&self, at: Timestamp) -> Vec<Timestamp> {
-        let asked = self.siblings.iter().map(|sibling| async move {
+        let requests = self.siblings.iter().map(|sibling| async move {
             let mut client = sibling.client();
             let request = CloseNodeRequest { caller: self.config.local.caller(), timestamp: at.raw() };
             let deadline = self.config.limits.sibling_deadline;
@@ -65,7 +65,7 @@ impl Inner {
                 }
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 }
 

@@ -198,7 +198,7 @@ impl Inner {
 impl Replication {
     /// How far the nodes of this datacenter have compared their data with other datacenters, and what differed.
     pub async fn comparison(&self) -> ComparisonListing {
-        self.ask_for_comparison(None).await
+        self.request_comparison(None).await
     }
 
     /// Compares all partitions and mirrors of this datacenter's nodes now.
@@ -217,15 +217,15 @@ impl Replication {
                 ReplicationError::NoSuchDatacenter { name: name.clone(), members: names.join(", ") }
             })
         });
-        Ok(self.ask_for_comparison(Some(with.transpose()?)).await)
+        Ok(self.request_comparison(Some(with.transpose()?)).await)
     }
 
-    async fn ask_for_comparison(&self, start: Option<Option<DatacenterId>>) -> ComparisonListing {
+    async fn request_comparison(&self, start: Option<Option<DatacenterId>>) -> ComparisonListing {
         let inner = &self.inner;
         if let Some(with) = start {
             inner.comparison.start(with, with.map(|id| self.name_of(id)));
         }
-        let asked = inner.siblings.iter().map(|sibling| async move {
+        let requests = inner.siblings.iter().map(|sibling| async move {
             let request = ProgressRequest {
                 caller: inner.config.local.caller(),
                 start: start.is_some(),
@@ -243,7 +243,7 @@ impl Replication {
             report.map_err(|reason| (name, reason))
         });
         let (mut nodes, mut silent) = (vec![inner.node_comparison()], BTreeMap::new());
-        for reply in join_all(asked).await {
+        for reply in join_all(requests).await {
             match reply {
                 Ok(node) => nodes.push(node),
                 Err((name, reason)) => drop(silent.insert(name, reason)),

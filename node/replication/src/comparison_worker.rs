@@ -297,7 +297,7 @@ impl Worker {
             loop {
                 let began = Instant::now();
                 let view = inner.meta.local_view(partition).map_err(|error| error.to_string())?;
-                let (asking, view, request) = blocking(move || {
+                let (advanced, view, request) = blocking(move || {
                     let copy = queries::copy_row(&view).map_err(|error| error.to_string())?;
                     if copy.is_some_and(|copy| copy.phase != CopyPhase::Done) {
                         return Err("this datacenter still copies the partition".to_owned());
@@ -306,10 +306,10 @@ impl Worker {
                     Ok((comparison, view, request))
                 })
                 .await?;
-                comparison = asking;
+                comparison = advanced;
                 let Some(request) = request else { break };
                 let mut busy = began.elapsed();
-                let reply = self.ask(partition, source, request.encode()).await?;
+                let reply = self.request_rows(partition, source, request.encode()).await?;
                 let began = Instant::now();
                 let (taken, differences) = blocking(move || take(comparison, &view, &reply)).await?;
                 comparison = taken;
@@ -330,7 +330,7 @@ impl Worker {
         Ok(())
     }
 
-    async fn ask(
+    async fn request_rows(
         &self,
         partition: PartitionId,
         source: &Source,
@@ -342,7 +342,7 @@ impl Worker {
         let request = CompareRowsRequest { caller, partition: u32::from(partition.0), question };
         let reply = call(DEADLINE, request, |request| async move { client.compare_rows(request).await }).await;
         let reply = reply.map_err(|status| reason_of(&status))?;
-        ComparisonReply::decode(&reply.answer).map_err(|error| error.to_string())
+        ComparisonReply::decode(&reply.response).map_err(|error| error.to_string())
     }
 
     /// Corrects the rows that are wrong, and lists the difference.

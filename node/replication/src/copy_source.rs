@@ -153,7 +153,7 @@ pub(crate) async fn count_as_empty(inner: &Inner, member: DatacenterId, node_onl
     if node_only {
         return Ok(());
     }
-    let asked = inner.siblings.iter().map(|sibling| async move {
+    let requests = inner.siblings.iter().map(|sibling| async move {
         let mut client = sibling.client();
         let (caller, datacenter) = (inner.config.local.caller(), u32::from(member.get()));
         let request = CountAsEmptyRequest { caller, datacenter, node_only: true };
@@ -163,7 +163,7 @@ pub(crate) async fn count_as_empty(inner: &Inner, member: DatacenterId, node_onl
         // member has reported.
         (reply.is_err() && inner.control.is_live(sibling.node)).then(|| sibling.name.to_string())
     });
-    let silent: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
+    let silent: Vec<String> = join_all(requests).await.into_iter().flatten().collect();
     if !silent.is_empty() {
         return Err(Status::unavailable(format!("node {} does not respond", silent.join(", "))));
     }

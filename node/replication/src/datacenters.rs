@@ -167,12 +167,12 @@ impl Replication {
         Some(FullCopyProgress::of(&status, self.inner.clock.wall().unix_ms()))
     }
 
-    async fn ask_all(&self) -> Vec<Known> {
-        let asked = self.inner.sources.all().into_iter().map(|source| async move {
+    async fn query_all(&self) -> Vec<Known> {
+        let requests = self.inner.sources.all().into_iter().map(|source| async move {
             let reply = self.inner.rows_at(&source).await;
             Known { name: source.peer.name.to_string(), reply, id: source.id() }
         });
-        join_all(asked).await
+        join_all(requests).await
     }
 
     /// All datacenters, including those that were forgotten, by id.
@@ -180,7 +180,7 @@ impl Replication {
     /// # Errors
     /// The catalog can't be read.
     pub async fn datacenters(&self) -> Result<Vec<DatacenterListing>, ReplicationError> {
-        let (known, rows) = (self.ask_all().await, self.catalog_rows().await?);
+        let (known, rows) = (self.query_all().await, self.catalog_rows().await?);
         let inner = &self.inner;
         let own = (inner.own(), inner.config.datacenter_name.clone());
         let mut ids: Vec<(DatacenterId, DatacenterName)> = self.other_datacenters();

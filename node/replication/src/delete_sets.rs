@@ -101,7 +101,7 @@ async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<
             }
         }
         tokio::time::sleep(ROUND_MIN.max(ROUND_PER_NODE * holders.len() as u32)).await;
-        for outcome in join_all(holders.iter_mut().map(|holder| holder.ask(inner))).await {
+        for outcome in join_all(holders.iter_mut().map(|holder| holder.query(inner))).await {
             if let Err(reason) = outcome {
                 tracing::debug!(%owner, reason, "can't fetch the deletes of volumes; will retry");
             }
@@ -110,7 +110,7 @@ async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<
 }
 
 impl Holder {
-    async fn ask(&mut self, inner: &Inner) -> Result<(), String> {
+    async fn query(&mut self, inner: &Inner) -> Result<(), String> {
         let path = delete_counts_path(self.known);
         let bytes = self.bulk.get(&path, COUNTS_SIZE_MAX, DEADLINE).await.map_err(|error| error.to_string())?;
         let (token, counts) = decode_counts(&bytes, self.owner).ok_or("a list of deletes does not decode")?;

@@ -190,14 +190,14 @@ impl Replication {
     async fn set_all_links(&self, for_ms: u32) -> Vec<String> {
         let inner = &self.inner;
         set_links(inner, for_ms);
-        let asked = inner.siblings.iter().map(|sibling| async move {
+        let requests = inner.siblings.iter().map(|sibling| async move {
             let mut client = sibling.client();
             let request = CloseLinksRequest { caller: inner.config.local.caller(), for_ms };
             let deadline = inner.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.close_links(request).await }).await;
             reply.is_err().then(|| sibling.name.to_string())
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// How much this datacenter has of the writes of `of`.

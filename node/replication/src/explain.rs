@@ -95,7 +95,7 @@ impl Replication {
         })?;
         let row = queries::bucket(&catalog, bucket)?.filter(|row| row.is_active());
         let id = row.ok_or_else(|| ReplicationError::NoSuchBucket { bucket: bucket.to_string() })?.id;
-        let asked = inner.sources.all().into_iter().map(|source| async move {
+        let requests = inner.sources.all().into_iter().map(|source| async move {
             let mut client = source.client();
             let request = ExplainRequest {
                 caller: inner.config.local.caller(),
@@ -109,7 +109,7 @@ impl Replication {
         let own = own_version(inner, id, key).await?;
         let partition = own.partition as u16;
         let mut replies = vec![(inner.config.datacenter_name.to_string(), Ok(own))];
-        replies.extend(join_all(asked).await);
+        replies.extend(join_all(requests).await);
 
         let greatest =
             replies.iter().filter_map(|(_, reply)| reply.as_ref().ok()).map(|r| (r.timestamp, r.origin)).max();

@@ -58,7 +58,7 @@ pub struct DepartureRequest {
     /// Only reports what would happen.
     #[serde(default)]
     pub dry_run: bool,
-    /// All lost datacenters, including `name`. They are not asked to confirm the loss. Empty if `name` is leaving.
+    /// All lost datacenters, including `name`. They need not confirm the loss. Empty if `name` is leaving.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_lost: Vec<String>,
 }
@@ -189,14 +189,14 @@ impl Inner {
             .all()
             .into_iter()
             .filter(|source| source.id() != datacenter && self.state_of(source.id()) != DatacenterState::Lost);
-        let asked = others.map(|source| async move {
+        let requests = others.map(|source| async move {
             let mut client = source.client();
             let request =
                 RemainsRequest { caller: self.config.local.caller(), datacenter: u32::from(datacenter.get()) };
             let reply = call(REMAINS_DEADLINE, request, |request| async move { client.remains(request).await }).await;
             (source.id(), reply.map_err(|status| reason_of(&status)).and_then(|reply| from_wire(&reply)))
         });
-        let (own, others) = futures::join!(self.remains(datacenter), join_all(asked));
+        let (own, others) = futures::join!(self.remains(datacenter), join_all(requests));
         let (mut survivors, mut reasons) = (Survivors::default(), BTreeMap::new());
         for (survivor, remains) in others.into_iter().chain([(self.own(), own)]) {
             let remains = remains.map_err(|reason| reasons.insert(survivor, reason)).ok();

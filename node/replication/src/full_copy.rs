@@ -220,7 +220,7 @@ impl Inner {
         let mut sources = self.sources.all();
         sources.retain(|source| !self.is_given_up(source.id()));
         sources.sort_by_key(|source| {
-            let responds = source.facts.lock().metadata_lane == LaneState::Answered;
+            let responds = source.facts.lock().metadata_lane == LaneState::Responding;
             (Some(source.id()) != preferred, !responds, source.round_trip_ms.load(Ordering::Relaxed), source.id())
         });
         sources.iter().map(|source| source.id()).collect()
@@ -390,7 +390,7 @@ struct Copying {
 async fn copy_partition(inner: Arc<Inner>, partition: PartitionId, row: CopyRow) {
     let preferred = inner.copies.outdated.lock().get(&partition).copied();
     // Treat a new datacenter like one that has lost its disks. It may have lost them without knowing, and only the
-    // other datacenters can tell.
+    // other datacenters can detect it.
     let is_empty = !row.reason.is_served_meanwhile();
     let needs = CopyNeeds { to_be_counted: is_empty, own_log: is_empty };
     let mut copy = PartitionCopy::new(needs, inner.copy_sources(preferred));
@@ -427,7 +427,7 @@ impl Copying {
 
     async fn perform(&mut self, effect: CopyEffect) -> CopyEvent {
         let done = match effect {
-            CopyEffect::AskToCount { member } => self.ask_to_count(member).await.map(|()| CopyEvent::Counted),
+            CopyEffect::RequestCount { member } => self.request_count(member).await.map(|()| CopyEvent::Counted),
             CopyEffect::CopyPart { from, view, after } => self.copy_part(from, view, after).await,
             CopyEffect::EndStage { stage } => self.end_stage(&stage).await.map(|stage| CopyEvent::Committed { stage }),
             CopyEffect::TakeBack { member } => self.take_back(member).await,
@@ -445,7 +445,7 @@ impl Copying {
     }
 
     /// Makes a member count this datacenter as having nothing. Once is enough for all partitions of a copy.
-    async fn ask_to_count(&self, member: DatacenterId) -> Result<(), String> {
+    async fn request_count(&self, member: DatacenterId) -> Result<(), String> {
         let is_counted = |counted: &(Timestamp, BTreeSet<_>)| counted.0 == self.began && counted.1.contains(&member);
         if is_counted(&self.inner.copies.counted.lock()) {
             return Ok(());

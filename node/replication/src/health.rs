@@ -66,8 +66,8 @@ pub(crate) fn lag_state(
     }
 }
 
-/// The verdict over all links, and the headline. `asked` is the name of the responding datacenter.
-pub(crate) fn verdict(asked: &str, links: &[LinkStatus]) -> (Health, String) {
+/// The verdict over all links, and the headline. `local_name` is the name of the responding datacenter.
+pub(crate) fn verdict(local_name: &str, links: &[LinkStatus]) -> (Health, String) {
     let Some(worst) = links.iter().max_by_key(|link| (link.state, link.durable_ms)) else {
         return (Health::Ok, "OK: one datacenter, nothing to replicate".to_owned());
     };
@@ -83,7 +83,7 @@ pub(crate) fn verdict(asked: &str, links: &[LinkStatus]) -> (Health, String) {
         LagState::Unknown => (Health::Warn, format!("WARN: {pair} has reported nothing yet")),
         LagState::Critical => (Health::Critical, format!("DEGRADED: {pair} is {behind} behind and {}", trend(worst))),
         LagState::Down => match unreachable(links) {
-            Some(who) => (Health::Critical, format!("DEGRADED: {asked} can't reach {who}")),
+            Some(who) => (Health::Critical, format!("DEGRADED: {local_name} can't reach {who}")),
             None => (Health::Critical, format!("DEGRADED: {pair} is down, {behind} behind")),
         },
         LagState::Clock => (Health::Critical, format!("DEGRADED: {pair} is held by a wrong clock")),

@@ -161,7 +161,7 @@ impl Replication {
     /// Every volume of this datacenter with all its copies, by id.
     pub async fn volumes(&self) -> Vec<VolumeListing> {
         let inner = &self.inner;
-        let asked = inner.sources.all().into_iter().map(|source| async move {
+        let requests = inner.sources.all().into_iter().map(|source| async move {
             let mut client = source.client();
             let request = MirrorsRequest { caller: inner.config.local.caller(), volume: 0 };
             let deadline = inner.config.limits.call_deadline;
@@ -171,7 +171,7 @@ impl Replication {
             });
             (source.id(), mirrors.ok().map(by_volume))
         });
-        let mirrors: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
+        let mirrors: BTreeMap<_, _> = join_all(requests).await.into_iter().collect();
         let nodes: BTreeMap<NodeId, NodeRecord> =
             inner.control.nodes().into_iter().map(|node| (node.id, node)).collect();
         let listing = |record: VolumeRecord| {

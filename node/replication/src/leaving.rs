@@ -137,7 +137,7 @@ impl Inner {
         }
         let Some(source) = self.sources.get(leaving) else { return Vec::new() };
         let source = &source;
-        let asked = source.links_in_turn().into_iter().map(|link| async move {
+        let requests = source.links_in_turn().into_iter().map(|link| async move {
             let (mut client, request) = (link.client(), DatacentersRequest { caller: self.config.local.caller() });
             let deadline = self.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
@@ -152,6 +152,6 @@ impl Inner {
                 )),
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 }

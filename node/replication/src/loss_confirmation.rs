@@ -49,11 +49,11 @@ impl Inner {
             let id = other.id();
             id != lost && !also_lost.contains(&id) && self.state_of(id) != DatacenterState::Lost
         });
-        let asked = others.map(|other| async move { self.reason_of_member((name, lost), &other).await });
-        join_all(asked).await.into_iter().flatten().next()
+        let requests = others.map(|other| async move { self.reason_of_member((name, lost), &other).await });
+        join_all(requests).await.into_iter().flatten().next()
     }
 
-    /// Asks every node of `member` whether it reaches the lost datacenter, because a single node may still have a
+    /// Queries every node of `member` whether it reaches the lost datacenter, because a single node may still have a
     /// working link.
     async fn reason_of_member(&self, (name, lost): (&str, DatacenterId), member: &Source) -> Option<String> {
         let other = &member.peer.name;
@@ -72,7 +72,8 @@ impl Inner {
         })
     }
 
-    /// Asks another node whether it may still reach `datacenter`. True unless the node lists the datacenter as silent.
+    /// Queries another node whether it may still reach `datacenter`. True unless the node lists the datacenter as
+    /// silent.
     async fn may_reach(
         &self,
         mut client: ReplicationClient<Channel>,

@@ -10,9 +10,9 @@
 //! While the source does not respond, its log is pulled from another member (`relay`), and the source is probed with a
 //! `Hello` call from time to time.
 //!
-//! Invariants: a stream is in at most one pull, and its batches are proposed in the order in which they arrived; at
-//! most `PULLS_MAX` calls are in flight, each with a deadline; nothing is pulled from a source before it has responded
-//! to a hello (rollback-detected).
+//! Invariants: a stream is in at most one pull, and its batches are proposed in the order in which they arrived. Each
+//! call has a deadline. New calls, at most one for each node of the source, start only while fewer than `PULLS_MAX` are
+//! in flight. Nothing is pulled from a source before it has responded to a hello (rollback-detected).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ enum Completion {
         via: Arc<Source>,
         node: NodeId,
         call: u64,
-        asked: Vec<PartitionId>,
+        requested: Vec<PartitionId>,
         reply: Result<PullLogsReply, tonic::Status>,
     },
     Event {
@@ -191,7 +191,7 @@ impl MetadataLane {
             Greeting::Responded => {
                 self.is_introduced = true;
                 self.greet_at = Some(Instant::now());
-                self.source.update(|facts| facts.metadata_lane = LaneState::Answered);
+                self.source.update(|facts| facts.metadata_lane = LaneState::Responding);
                 return;
             }
             Greeting::Silent { reason } => (reason, HELLO_PAUSE),
@@ -274,15 +274,15 @@ impl MetadataLane {
         self.last_call += 1;
         self.pulls += 1;
         let call_id = self.last_call;
-        let asked: Vec<PartitionId> = wanted.into_keys().collect();
-        self.calls.extend(asked.iter().map(|partition| (*partition, call_id)));
+        let requested: Vec<PartitionId> = wanted.into_keys().collect();
+        self.calls.extend(requested.iter().map(|partition| (*partition, call_id)));
         let via = Arc::clone(via);
         let mut client = via.link_of(node).client();
         Box::pin(async move {
             via.rate.admit().await;
             let deadline = wait + limits.call_grace;
             let reply = call(deadline, request, |request| async move { client.pull_logs(request).await }).await;
-            Completion::Pulled { via, node, call: call_id, asked, reply }
+            Completion::Pulled { via, node, call: call_id, requested, reply }
         })
     }
 
@@ -322,25 +322,25 @@ impl MetadataLane {
                 self.step(partition, event);
             }
             Completion::Greeted(greeting) => self.take_greeting(greeting),
-            Completion::Pulled { via, node, call, mut asked, reply } => {
+            Completion::Pulled { via, node, call, mut requested, reply } => {
                 self.pulls -= 1;
-                asked.retain(|partition| self.calls.get(partition) == Some(&call));
+                requested.retain(|partition| self.calls.get(partition) == Some(&call));
                 match reply {
                     Ok(_) if !self.is_relay(&via) && via.choice.lock().is_forgotten() => {
                         let status = tonic::Status::unavailable("it was given up while it responded");
-                        self.take_failure(&via, node, asked, &status);
+                        self.take_failure(&via, node, requested, &status);
                     }
                     Ok(reply) => {
                         via.responded(&via.link_of(node));
-                        self.take_reply(&via, asked, reply);
+                        self.take_reply(&via, requested, reply);
                     }
-                    Err(status) => self.take_failure(&via, node, asked, &status),
+                    Err(status) => self.take_failure(&via, node, requested, &status),
                 }
             }
         }
     }
 
-    fn take_failure(&mut self, via: &Source, node: NodeId, asked: Vec<PartitionId>, status: &tonic::Status) {
+    fn take_failure(&mut self, via: &Source, node: NodeId, requested: Vec<PartitionId>, status: &tonic::Status) {
         via.failed(node);
         if self.is_relay(via) {
             self.source.choice.lock().relay_failed(self.inner.monotonic_ms(), via.id());
@@ -361,12 +361,12 @@ impl MetadataLane {
             facts.through = None;
             facts.clock = ClockOffset::default(); // discard the readings: the source's clock may be reset meanwhile
         });
-        for partition in asked {
+        for partition in requested {
             self.step(partition, Event::PullFailed { reason: reason.clone() });
         }
     }
 
-    fn take_reply(&mut self, via: &Source, asked: Vec<PartitionId>, reply: PullLogsReply) {
+    fn take_reply(&mut self, via: &Source, requested: Vec<PartitionId>, reply: PullLogsReply) {
         let through = self.is_relay(via).then(|| via.id());
         self.bytes_max = (self.bytes_max * 2).min(LOG_BATCH_SIZE_MAX);
         let now_ms = self.inner.monotonic_ms();
@@ -375,7 +375,7 @@ impl MetadataLane {
             reply.batches.into_iter().map(|batch| (batch.partition, batch)).collect();
         via.rate.spend(batches.values().map(|batch| batch.entries.len()).sum());
         self.source.update(|facts| {
-            facts.metadata_lane = LaneState::Answered;
+            facts.metadata_lane = LaneState::Responding;
             facts.through = through;
             if through.is_none() {
                 facts.clock.read(now_ms, source_wall.unix_ms());
@@ -386,7 +386,7 @@ impl MetadataLane {
                 *head = if through.is_some() { batch.head_sequence.max(*head) } else { batch.head_sequence };
             }
         });
-        for partition in asked {
+        for partition in requested {
             match batches.remove(&u32::from(partition.0)) {
                 Some(batch) => {
                     let event = self.batch_event(via, batch);

@@ -127,7 +127,7 @@ pub(crate) struct MirrorFetch {
     pub primary: NodeId,
     /// The number of attempts that failed, or that found committed bytes missing. Each such attempt moves the fetch on
     /// to another node, which may have a replica (ask-replicas-before-parking).
-    pub unanswered: AtomicUsize,
+    pub failed_attempts: AtomicUsize,
 }
 
 struct FetchFailure {
@@ -203,20 +203,20 @@ impl MirrorFetch {
     }
 
     /// The node whose bytes are fetched next: of the source, or of the member that relays them.
-    fn link(&self, unanswered: usize) -> Arc<Link> {
+    fn link(&self, failed_attempts: usize) -> Arc<Link> {
         match self.source.mirror_relay() {
-            Some(relay) => relay.link(self.volume, unanswered),
-            None => self.source.link_of_or_another(self.primary, unanswered),
+            Some(relay) => relay.link(self.volume, failed_attempts),
+            None => self.source.link_of_or_another(self.primary, failed_attempts),
         }
     }
 
     /// Fetches the deletes of the volume from the node whose bytes are fetched next.
     async fn take_deletes(&self) -> Result<(), FetchFailure> {
-        let unanswered = self.unanswered.load(Ordering::Relaxed);
-        let link = self.link(unanswered);
+        let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
+        let link = self.link(failed_attempts);
         let taken = delete_sets::take_deletes(&self.inner, &link.mirrors, self.volume, self.generation, 0).await;
         taken.map(drop).map_err(|reason| {
-            self.unanswered.store(unanswered + 1, Ordering::Relaxed);
+            self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
             FetchFailure { reason: format!("can't fetch its deletes: {reason}"), corrupt: false }
         })
     }
@@ -239,7 +239,7 @@ impl MirrorFetch {
             if received == 0 {
                 // The node does not know yet that the bytes are committed. It is a secondary, used because the primary
                 // did not respond.
-                self.unanswered.fetch_add(1, Ordering::Relaxed);
+                self.failed_attempts.fetch_add(1, Ordering::Relaxed);
             }
             if !corrupt || length >= RANGE_BYTES_MAX {
                 return Err(FetchFailure { reason: format!("{received} bytes hold no whole needle"), corrupt });
@@ -253,12 +253,12 @@ impl MirrorFetch {
         let _share = self.source.budget.reserve(wanted).await;
         self.source.rate.admit().await;
         let path = range_path(self.volume, self.generation, have, wanted, wait);
-        let unanswered = self.unanswered.load(Ordering::Relaxed);
-        let mirrors = Arc::clone(&self.link(unanswered).mirrors);
+        let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
+        let mirrors = Arc::clone(&self.link(failed_attempts).mirrors);
         let began = Instant::now();
         let range = mirrors.get_range(&path, wanted, wait, RANGE_DEADLINE).await;
         let range = range.map_err(|error| {
-            self.unanswered.store(unanswered + 1, Ordering::Relaxed);
+            self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
             FetchFailure { reason: error.to_string(), corrupt: false }
         })?;
         let received = range.bytes.len();
@@ -276,7 +276,8 @@ impl MirrorFetch {
         let reached = append.await.map_err(|error| {
             let corrupt = matches!(error, VolumeError::CorruptNeedle { .. });
             if corrupt {
-                self.unanswered.store(unanswered + 1, Ordering::Relaxed); // another replica may have it intact
+                // Another replica may have it intact.
+                self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
             }
             FetchFailure { reason: error.to_string(), corrupt }
         })?;

@@ -64,7 +64,7 @@ impl Replication {
         let link = primary.map_or_else(|| source.link(), |node| source.link_of(node));
         let (generation, through) = (status.header.generation, status.committed);
         let mut mirror = Mirror { inner, source, link, volume, generation, through, rest };
-        mirror.through = mirror.ask(vec![0, 1], false).await?.committed_bytes.min(through);
+        mirror.through = mirror.query(vec![0, 1], false).await?.committed_bytes.min(through);
 
         let differing = mirror.differing_parts().await?;
         inner.comparison.forget(|known| is_in(known, volume));
@@ -104,7 +104,7 @@ fn bounds_in(part: &Range<u64>) -> Vec<u64> {
 }
 
 impl Mirror<'_> {
-    async fn ask(&self, bounds: Vec<u64>, list: bool) -> Result<CompareNeedlesReply, String> {
+    async fn query(&self, bounds: Vec<u64>, list: bool) -> Result<CompareNeedlesReply, String> {
         let request = CompareNeedlesRequest {
             caller: self.inner.config.local.caller(),
             volume: self.volume.get(),
@@ -124,7 +124,7 @@ impl Mirror<'_> {
         let mut is_first = true;
         while let Some(part) = parts.pop() {
             let bounds = if is_first { vec![part.start, part.end] } else { bounds_in(&part) };
-            let theirs = self.ask(bounds.clone(), false).await?;
+            let theirs = self.query(bounds.clone(), false).await?;
             let theirs = theirs.counts.into_iter().zip(theirs.sums).map(|(count, hashes)| NeedleSum { count, hashes });
             let theirs: Vec<NeedleSum> = theirs.collect();
             let began = Instant::now();
@@ -155,7 +155,7 @@ impl Mirror<'_> {
     async fn only_in_one(&self, parts: &[Range<u64>]) -> Result<(Needles, Needles), String> {
         let (mut only_there, mut only_here) = (Needles::new(), Needles::new());
         for part in parts {
-            let theirs = self.ask(vec![part.start, part.end], true).await?;
+            let theirs = self.query(vec![part.start, part.end], true).await?;
             let theirs: Needles = theirs.keys.into_iter().map(NeedleKey).zip(theirs.offsets).collect();
             let ours = self.inner.volumes.live_needles(
                 self.volume,

@@ -188,14 +188,14 @@ pub(crate) fn kept_volumes(datacenter: DatacenterId, mirrors: &[MirrorCopy]) -> 
 /// Adds a node's response to `found`; returns the logs that are to be requested from another node.
 fn sort_out(
     datacenter: DatacenterId,
-    asked: &BTreeMap<PartitionId, LogHead>,
+    requested: &BTreeMap<PartitionId, LogHead>,
     reply: PullLogsReply,
     found: &mut Vec<KeptLog>,
 ) -> BTreeMap<PartitionId, LogHead> {
     let mut unserved = BTreeMap::new();
     for batch in reply.batches {
         let known = fields::partition("partition", batch.partition).ok();
-        let Some((partition, head)) = known.and_then(|partition| Some((partition, asked.get(&partition)?))) else {
+        let Some((partition, head)) = known.and_then(|partition| Some((partition, requested.get(&partition)?))) else {
             continue;
         };
         let missing = batch.head_sequence.saturating_sub(head.position.sequence.0);

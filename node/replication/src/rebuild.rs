@@ -169,7 +169,7 @@ impl Inner {
     async fn rebuild_further(&self, stage: RebuildStage) -> Result<(), String> {
         match stage {
             RebuildStage::Volumes => {
-                // Ask the other datacenters for the member list first, because `node.toml` may be outdated.
+                // Query the other datacenters for the member list first, because `node.toml` may be outdated.
                 let sources = self.sources.all();
                 let learned = join_all(sources.iter().map(|source| self.learn_members_from(source))).await;
                 let mut of_members = sources.iter().zip(learned).filter(|(source, _)| !self.is_given_up(source.id()));

@@ -159,7 +159,7 @@ impl Replication {
     /// Whether the volume is mirrored here by a working lane: its bytes may be in transit.
     fn is_followed(&self, fid: Fid) -> bool {
         let source = self.inner.sources.get(fid.volume.datacenter());
-        let lane_works = source.is_some_and(|source| source.facts.lock().blob_lane == LaneState::Answered);
+        let lane_works = source.is_some_and(|source| source.facts.lock().blob_lane == LaneState::Responding);
         lane_works && self.inner.volumes.state(fid.volume).is_some_and(|state| state.mirror)
     }
 
@@ -182,14 +182,14 @@ impl Replication {
         is_whole: &(dyn Fn(&Bytes) -> bool + Sync),
     ) -> Result<Bytes, RemoteError> {
         let mut waiting = self.holders(fid);
-        let mut asked = FuturesUnordered::new();
+        let mut requests = FuturesUnordered::new();
         let mut unreachable = Vec::new();
         loop {
             if let Some(holder) = waiting.pop_front() {
-                asked.push(async move { (holder.bulk().get(path, limit, FETCH_DEADLINE).await, holder) });
+                requests.push(async move { (holder.bulk().get(path, limit, FETCH_DEADLINE).await, holder) });
             }
             let (response, holder) = tokio::select! {
-                responded = asked.next() => match responded {
+                responded = requests.next() => match responded {
                     Some(responded) => responded,
                     None => break, // all have responded
                 },
@@ -229,8 +229,8 @@ impl RemoteBuckets for Replication {
     ) -> Result<Vec<WriteFreezeReport>, RemoteError> {
         // Wait for all calls: an unreachable member must not prevent the others' write freezes from being lifted.
         let sources = self.inner.sources.all();
-        let asked = sources.iter().map(|source| self.write_freeze_at(source, bucket, attempt, step));
-        futures::future::join_all(asked).await.into_iter().collect()
+        let requests = sources.iter().map(|source| self.write_freeze_at(source, bucket, attempt, step));
+        futures::future::join_all(requests).await.into_iter().collect()
     }
 
     async fn write_freeze_outcome(

@@ -110,14 +110,14 @@ pub(crate) fn read_rates(inner: &Inner) {
 
 /// This datacenter's own report: what this node knows, combined with the reports of its siblings.
 pub(crate) async fn own_report(inner: &Inner) -> StatusReply {
-    let asked = inner.siblings.iter().map(|sibling| async move {
+    let requests = inner.siblings.iter().map(|sibling| async move {
         let mut client = sibling.client();
         let request = StatusRequest { caller: inner.config.local.caller(), node_only: true, age_ms_max: 0 };
         let reply = call(SIBLING_DEADLINE, request, |request| async move { client.status(request).await }).await;
         (sibling.node, reply)
     });
     let mut report = node_report(inner);
-    for (node, reply) in join_all(asked).await {
+    for (node, reply) in join_all(requests).await {
         match reply {
             Ok(other) => add_report(&mut report, other),
             // Count the volumes of a node that does not respond, because other datacenters may still be missing their

@@ -234,7 +234,7 @@ fn is_fresh(at_ms: u64, now_ms: u64) -> bool {
 pub enum LaneState {
     #[default]
     Untried,
-    Answered,
+    Responding,
     Failing {
         reason: String,
     },
@@ -405,7 +405,7 @@ impl Source {
 
     /// Whether the datacenter itself responds to the blob lane's long poll, which every node always has in flight.
     pub fn responds(&self) -> bool {
-        !self.choice.lock().is_silent() && self.facts.lock().blob_lane == LaneState::Answered
+        !self.choice.lock().is_silent() && self.facts.lock().blob_lane == LaneState::Responding
     }
 
     /// Whether calls to all of its nodes have failed, and none has succeeded since.

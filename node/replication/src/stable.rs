@@ -70,7 +70,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
 }
 
 async fn follow_members(inner: &Inner) {
-    let asked = inner.sources.all().into_iter().map(|source| async move {
+    let requests = inner.sources.all().into_iter().map(|source| async move {
         // One node's report is enough. Watermarks are committed, so every node of a datacenter has the same ones.
         let request =
             StatusRequest { caller: inner.config.local.caller(), node_only: true, age_ms_max: REPORT_AGE_MS_MAX };
@@ -83,7 +83,7 @@ async fn follow_members(inner: &Inner) {
         }
         (source.id(), reply)
     });
-    let replies = join_all(asked).await;
+    let replies = join_all(requests).await;
     let own = member_report(inner.own(), &recent_report(inner, u64::from(REPORT_AGE_MS_MAX)));
     // Read the list of datacenters after the reports. A datacenter that joins after this read gets everything that the
     // reports cover in its full copy. So nothing is released that it has not received (silent-member-counts-zero).

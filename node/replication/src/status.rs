@@ -223,7 +223,7 @@ impl Reachability {
 }
 
 /// Requests another datacenter's report and keeps it; false when it does not respond in time.
-async fn ask(inner: &Inner, source: &Source, deadline: Duration) -> bool {
+async fn request_report(inner: &Inner, source: &Source, deadline: Duration) -> bool {
     let mut client = source.client();
     let request = StatusRequest { caller: inner.config.local.caller(), node_only: false, age_ms_max: 0 };
     let reply = call(deadline, request, |request| async move { client.status(request).await }).await;
@@ -239,7 +239,7 @@ async fn ask(inner: &Inner, source: &Source, deadline: Duration) -> bool {
 /// Keeps the reports of another datacenter, so that its last state is known when it is slow or fails.
 pub(crate) async fn follow_reports(inner: Arc<Inner>, source: Arc<Source>) {
     loop {
-        ask(&inner, &source, REPORT_DEADLINE).await;
+        request_report(&inner, &source, REPORT_DEADLINE).await;
         tokio::time::sleep(inner.config.limits.status_interval).await;
     }
 }
@@ -267,13 +267,13 @@ impl Replication {
     /// Requests the reports of all members and combines them, including this datacenter's.
     pub async fn status(&self) -> ReplicationStatus {
         let inner = &self.inner;
-        let asked = inner.sources.all().into_iter().map(|source| async move {
-            let has_response = ask(inner, &source, SCREEN_WAIT).await;
+        let requests = inner.sources.all().into_iter().map(|source| async move {
+            let has_response = request_report(inner, &source, SCREEN_WAIT).await;
             let reachability = Reachability::of(has_response, source.responds());
             let reply = inner.observed.cached.lock().get(&source.id()).cloned().unwrap_or_default();
             (source.id(), Reported { reply, reachability })
         });
-        let mut reports: BTreeMap<DatacenterId, Reported> = join_all(asked).await.into_iter().collect();
+        let mut reports: BTreeMap<DatacenterId, Reported> = join_all(requests).await.into_iter().collect();
         reports.insert(inner.own(), Reported { reply: own_report(inner).await, reachability: Reachability::InTime });
         self.screen(&reports)
     }

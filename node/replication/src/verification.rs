@@ -257,7 +257,7 @@ pub(crate) fn fid_prefix(volume: VolumeId, needle: NeedleKey) -> String {
 impl Replication {
     /// How far the nodes of this datacenter have verified their volumes, and what is damaged.
     pub async fn verification(&self) -> VerificationListing {
-        self.ask_for_verification(None).await
+        self.request_verification(None).await
     }
 
     /// Starts to read the volumes of this datacenter's nodes now.
@@ -274,15 +274,15 @@ impl Replication {
             };
             VolumeId::from_raw(volume).ok().filter(is_known).ok_or(ReplicationError::NoSuchVolume { volume })?;
         }
-        Ok(self.ask_for_verification(Some(request)).await)
+        Ok(self.request_verification(Some(request)).await)
     }
 
-    async fn ask_for_verification(&self, start: Option<VerifyRequest>) -> VerificationListing {
+    async fn request_verification(&self, start: Option<VerifyRequest>) -> VerificationListing {
         let inner = &self.inner;
         if let Some(VerifyRequest { volume }) = start {
             inner.verification.start(volume);
         }
-        let asked = inner.siblings.iter().map(|sibling| async move {
+        let requests = inner.siblings.iter().map(|sibling| async move {
             let request = VerificationRequest {
                 caller: inner.config.local.caller(),
                 start: start.is_some(),
@@ -300,7 +300,7 @@ impl Replication {
             report.map_err(|reason| (name, reason))
         });
         let (mut nodes, mut silent) = (Vec::new(), BTreeMap::new());
-        for reply in join_all(asked).await {
+        for reply in join_all(requests).await {
             match reply {
                 Ok(node) => nodes.push(node),
                 Err((name, reason)) => drop(silent.insert(name, reason)),

@@ -145,7 +145,7 @@ impl Replication {
             .collect()
     }
 
-    /// Asks `origin` for its "now". Retries until the deadline, because a request may have been sent over a dead
+    /// Queries `origin` for its "now". Retries until the deadline, because a request may have been sent over a dead
     /// connection.
     pub(crate) async fn now_at(
         &self,

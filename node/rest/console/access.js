@@ -58,7 +58,7 @@ function createUser(context) {
 }
 
 /**
- * Asks before something is deleted.
+ * Requests confirmation before something is deleted.
  * @param {import("./app.js").Context} context @param {string} title @param {string} note
  * @param {string} what @param {() => void} [then] */
 function remove(context, title, note, what, then) {
@@ -282,7 +282,7 @@ async function group(context, name) {
  * @param {import("./app.js").Context} context @param {string[]} names Of the users.
  */
 function checkAccess(context, names) {
-  const answer = h("div", { role: "status" });
+  const result = h("div", { role: "status" });
   const choice = h(
     "label",
     {},
@@ -306,17 +306,17 @@ function checkAccess(context, names) {
     field("Bucket, or bucket/object", "resource", { required: true }),
   ];
   const check = async (/** @type {Record<string, string>} */ { user, action, resource }) => {
-    answer.replaceChildren();
+    result.replaceChildren();
     const [bucket, ...rest] = resource.trim().split("/");
     const question = { user: user || null, action: action.trim(), bucket, key: rest.length ? rest.join("/") : null };
     const found = await context.api.admin("POST", "access", {}, question);
     const rows = found.statements.map((/** @type {any} */ one) => [one.effect, one.policy, one.statement]);
-    answer.replaceChildren(
+    result.replaceChildren(
       h("p", {}, badge(found.allowed ? "ok" : "bad", found.allowed ? "allowed" : "denied"), ` ${found.reason}`),
       rows.length ? table(["Effect", "Policy", "Statement"], rows, "") : "",
     );
   };
-  openDialog("May a user do this?", () => [form(fields, "Check", check), answer]);
+  openDialog("May a user do this?", () => [form(fields, "Check", check), result]);
 }
 
 /** @param {import("./app.js").Context} context */

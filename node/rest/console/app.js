@@ -221,7 +221,7 @@ function showSignIn() {
         h(
           "p.warning",
           {},
-          "This page came without TLS. Somebody in the network could change it and read the key: ",
+          "This page came without TLS. An attacker in the network could change it and read the key: ",
           "set up TLS, or use an SSH tunnel.",
         ),
     ),

@@ -59,13 +59,13 @@ const reconnect = (silent) =>
 
 /**
  * Why a link is behind, and what helps.
- * @param {Link} link @param {string} asked The datacenter that reports. @returns {{why: string, help: any}}
+ * @param {Link} link @param {string} reporter The datacenter that reports. @returns {{why: string, help: any}}
  */
-function explain(link, asked) {
+function explain(link, reporter) {
   const reason = link.reason ? link.reason.replace(/[.;\s]*$/, "") : "";
   const server = reason ? ` (${reason})` : "";
   if (link.unreachable || link.state === "down") {
-    const who = link.unreachable ? `${asked} can't reach ${link.to}` : `${link.to} can't reach ${link.from}`;
+    const who = link.unreachable ? `${reporter} can't reach ${link.to}` : `${link.to} can't reach ${link.from}`;
     const silent = link.unreachable ? link.to : link.from;
     return {
       why: `${who}${server}`,

@@ -75,7 +75,7 @@ pub trait NodeView: Send + Sync + 'static {
     /// Whether a user may do something, and why.
     ///
     /// # Errors
-    /// `InvalidArgument` for a question that can't be answered; `UserRefused`, `Unavailable`, `Storage`.
+    /// `InvalidArgument` for a query that can't be evaluated; `UserRefused`, `Unavailable`, `Storage`.
     async fn explain_access(&self, question: Value) -> Result<Value, ObjectError>;
     /// Updates the gauges before they are rendered.
     fn refresh_metrics(&self);

@@ -136,7 +136,7 @@ async fn verify(connection: &ConnectionArgs, name: &str) -> Result<ExitCode> {
     let mut problem = String::new();
     let report = loop {
         let report = one(&client, name).await?;
-        tell_problem(&mut problem, &report);
+        report_problem(&mut problem, &report);
         if report.state == ImportState::Paused {
             return Err(UsageError(format!("the import is paused; run `meridian import resume {name}`")).into());
         }
@@ -179,13 +179,13 @@ async fn cut_over(connection: &ConnectionArgs, name: &str, no_wait: bool, withou
                 ),
             });
         }
-        tell_problem(&mut problem, &report);
+        report_problem(&mut problem, &report);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Prints a new reason why an import is blocked. The import retries, so the command continues.
-fn tell_problem(known: &mut String, report: &ImportReport) {
+fn report_problem(known: &mut String, report: &ImportReport) {
     let new = problem_of(report);
     if new != *known && !new.is_empty() {
         remark(format!("still trying: {new}"));

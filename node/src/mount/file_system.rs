@@ -607,7 +607,7 @@ fn lock_kind(typ: i32) -> LockKind {
     if typ == F_RDLCK { LockKind::Shared } else { LockKind::Exclusive }
 }
 
-/// The value of an extended attribute, or its size if the caller asks for that.
+/// The value of an extended attribute, or its size if the caller requests that.
 fn send(reply: ReplyXattr, value: &[u8], size: u32) {
     match size as usize {
         0 => reply.size(value.len() as u32),

@@ -88,7 +88,7 @@ impl NewAttributes {
 /// An open directory.
 struct OpenDirectory {
     number: u64,
-    /// Read when the kernel asks for the first entry.
+    /// Read when the kernel requests the first entry.
     listing: Option<Arc<Listing>>,
 }
 

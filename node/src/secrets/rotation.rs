@@ -140,7 +140,7 @@ pub async fn change(
 /// Reuses a pending version, or creates one. Pending keys of the administrator are never reused, because the person who
 /// is being locked out may have created them.
 async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepReport> {
-    // Ask the other nodes first, because one of them may have a pending version.
+    // Query the other nodes first, because one of them may have a pending version.
     exchange.exchange_all().await;
     let pending = exchange.keeper().versions().pending(kind).filter(|_| kind != SecretKind::Admin);
     let version = match pending {

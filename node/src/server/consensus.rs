@@ -1,8 +1,8 @@
 //! Second phase of a node's start: it joins the raft groups of its datacenter. It also starts gossip and volume
 //! replication, because the control group needs them.
 //!
-//! Invariants: before the node stamps, votes or appends, it asks its peers for their time and for the last boot of this
-//! node that they recorded (rollback-detected, stamps-below-durable-bound). A node whose disk was restored from an
+//! Invariants: before the node stamps, votes or appends, it queries its peers for their time and for the last boot of
+//! this node that they recorded (rollback-detected, stamps-below-durable-bound). A node whose disk was restored from an
 //! older state switches to new volumes and a new incarnation of its logs (a *renewal*) before it serves any client.
 
 use std::collections::BTreeSet;

@@ -155,14 +155,14 @@ impl<'a> Restart<'a> {
         identity.judge(&reports, self.map.nodes.len().max(2))?;
 
         let logs = OwnLogs::new(&replication, &tls)?;
-        let asked = self.asked(&logs, request.without)?;
+        let peers_to_query = self.peers_to_query(&logs, request.without)?;
         let (before, incarnation) = self.heads()?;
         let remembered = reports.remembered.map_or(Incarnation(0), |boot| boot.incarnation);
         let incarnation = incarnation.max(remembered).max(reports.incarnation);
         let mut problems = BTreeSet::new();
         let mut missing: BTreeMap<PartitionId, u64> = BTreeMap::new();
         let (mut kept, mut longer) = (BTreeMap::new(), Vec::new());
-        for (datacenter, name) in &asked {
+        for (datacenter, name) in &peers_to_query {
             // One partition at a time, because a response for many partitions is truncated.
             for (partition, head) in &before {
                 let heads = BTreeMap::from([(*partition, *head)]);
@@ -199,7 +199,7 @@ impl<'a> Restart<'a> {
         let restarted = self.restart(incarnation, &mirrored, request.is_trial)?;
         let mut after = before.clone();
         if !request.is_trial {
-            after = self.take_back(&logs, &asked, &mut problems).await?;
+            after = self.take_back(&logs, &peers_to_query, &mut problems).await?;
             std::fs::remove_file(self.config.data.join(UNFINISHED))?;
         }
         let partitions = after.iter().map(|(partition, head)| {
@@ -247,7 +247,7 @@ impl<'a> Restart<'a> {
     }
 
     /// The datacenters that have to respond.
-    fn asked(&self, logs: &OwnLogs, without: &[String]) -> Result<Vec<(DatacenterId, String)>> {
+    fn peers_to_query(&self, logs: &OwnLogs, without: &[String]) -> Result<Vec<(DatacenterId, String)>> {
         let all: Vec<(DatacenterId, String)> = logs.datacenters().map(|(id, name)| (id, name.to_string())).collect();
         if let Some(unknown) = without.iter().find(|name| !all.iter().any(|(_, known)| known == *name)) {
             bail!(UsageError(format!("--without {unknown}: there is no such other datacenter")));
@@ -324,13 +324,13 @@ impl<'a> Restart<'a> {
     async fn take_back(
         &self,
         logs: &OwnLogs,
-        asked: &[(DatacenterId, String)],
+        peers_to_query: &[(DatacenterId, String)],
         problems: &mut BTreeSet<String>,
     ) -> Result<BTreeMap<PartitionId, LogHead>> {
         let store = &self.storage.store;
         loop {
             let (mut heads, mut has_news) = (self.heads()?.0, false);
-            for (datacenter, name) in asked {
+            for (datacenter, name) in peers_to_query {
                 for KeptLog { partition, batch, .. } in self.behind(logs, (*datacenter, name.as_str()), &heads).await? {
                     let group = GroupId::partition(partition);
                     let state = store.view(group);
@@ -441,10 +441,10 @@ fn change<T>(
 }
 
 /// Retries a request for a limited time.
-async fn patiently<T>(ask: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+async fn patiently<T>(try_once: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
     let until = Instant::now() + RESPONSE_WAIT_MAX;
     loop {
-        match ask().await {
+        match try_once().await {
             Err(_) if Instant::now() < until => tokio::time::sleep(RETRY_PAUSE).await,
             response => return response,
         }

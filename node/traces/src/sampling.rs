@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use meridian_types::TraceParent;
 
-/// Maximum number of requests per second that are traced because the client asks for it.
+/// Maximum number of requests per second that are traced because the client requests it.
 const DEMANDED_PER_SECOND_MAX: u64 = 100;
 /// The number of low bits of `demanded` that count requests. The upper bits hold the second that they are counted for.
 const COUNT_BITS: u32 = 16;

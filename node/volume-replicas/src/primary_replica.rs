@@ -67,7 +67,7 @@ struct Work {
     /// Uncommitted batches by their ends, with the appends that wait for them.
     batches: BTreeMap<u64, Sent>,
     failed: Option<String>,
-    tell_due: bool,
+    notify_due: bool,
 }
 
 struct Sent {
@@ -103,7 +103,7 @@ impl PrimaryReplica {
     ) -> Arc<Self> {
         let (_, durable, committed) = file.ends();
         let core = Primary::new(placement.secondaries.iter().copied(), durable, committed);
-        let work = Work { core, waiting: VecDeque::new(), batches: BTreeMap::new(), failed: None, tell_due: false };
+        let work = Work { core, waiting: VecDeque::new(), batches: BTreeMap::new(), failed: None, notify_due: false };
         let replica = Arc::new(Self {
             placement,
             session,
@@ -235,7 +235,7 @@ impl PrimaryReplica {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             match &event {
-                Event::NotifyDue => work.tell_due = false,
+                Event::NotifyDue => work.notify_due = false,
                 Event::Synced { end } => end_spans(work, self.placement.primary, *end),
                 Event::Acknowledged { node, end } => end_spans(work, *node, *end),
                 _ => {}
@@ -248,7 +248,7 @@ impl PrimaryReplica {
                 }
             }
         }
-        if work.core.has_news() && !std::mem::replace(&mut work.tell_due, true) {
+        if work.core.has_news() && !std::mem::replace(&mut work.notify_due, true) {
             let replica = Arc::downgrade(self);
             self.runtime.spawn(async move {
                 tokio::time::sleep(NOTIFY_INTERVAL).await;

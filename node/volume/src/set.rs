@@ -513,8 +513,8 @@ impl VolumeSet {
         .await
     }
 
-    /// Records `epoch`, refuses all further appends, waits for those in flight, and returns the committed length: the
-    /// first half of a seal (seal-keeps-acknowledged). May be repeated with the same epoch.
+    /// Records `epoch`, refuses all further appends, waits for those in flight, and returns the durable length. This is
+    /// the first half of a seal (seal-keeps-acknowledged). May be repeated with the same epoch.
     ///
     /// # Errors
     /// `StaleEpoch` when `epoch` is not above the volume's; `Disk`.

@@ -34,7 +34,7 @@ async fn ping(
         tls.shutdown().await?;
         Ok(received)
     });
-    let asked = async {
+    let fetched = async {
         let tcp = TcpStream::connect(address).await?;
         let name = ServerName::try_from(name.to_owned()).unwrap();
         let mut tls = TlsConnector::from(client).connect(name, tcp).await?;
@@ -43,8 +43,8 @@ async fn ping(
         tls.read_to_end(&mut received).await?;
         Ok(received)
     };
-    let asked = asked.await;
-    (served.await.unwrap(), asked)
+    let fetched = fetched.await;
+    (served.await.unwrap(), fetched)
 }
 
 #[tokio::test]
@@ -53,8 +53,8 @@ async fn nodes_of_a_cluster_communicate_over_http_1_1() {
     let (server, client) = (authority.node(NAME), authority.node("n2.dc-b.meridian"));
     for _ in 0..2 {
         // The second connection resumes the session of the first.
-        let (served, asked) = ping(server.rustls_server(members()).unwrap(), client.rustls_client(), NAME).await;
-        assert_eq!((&served.unwrap()[..], &asked.unwrap()[..]), (&b"ping"[..], &b"pong"[..]));
+        let (served, fetched) = ping(server.rustls_server(members()).unwrap(), client.rustls_client(), NAME).await;
+        assert_eq!((&served.unwrap()[..], &fetched.unwrap()[..]), (&b"ping"[..], &b"pong"[..]));
     }
 }
 
@@ -67,8 +67,8 @@ async fn a_bulk_client_without_a_certificate_is_refused() {
     roots.add(rustls::pki_types::pem::PemObject::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();
     let mut anonymous = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     anonymous.alpn_protocols.push(BULK_ALPN.to_vec());
-    let (served, asked) = ping(server.rustls_server(members()).unwrap(), Arc::new(anonymous), NAME).await;
-    assert!(served.is_err() && asked.is_err());
+    let (served, fetched) = ping(server.rustls_server(members()).unwrap(), Arc::new(anonymous), NAME).await;
+    assert!(served.is_err() && fetched.is_err());
 }
 
 #[tokio::test]
@@ -76,15 +76,16 @@ async fn bulk_peers_of_another_authority_or_name_are_refused() {
     let (authority, foreign) = (Authority::new(), Authority::new());
     let ours = authority.node(NAME);
     let stranger = foreign.node_trusting("n2.dc-a.meridian", &authority.ca_pem());
-    let (served, asked) = ping(ours.rustls_server(members()).unwrap(), stranger.rustls_client(), NAME).await;
-    assert!(served.is_err() && asked.is_err(), "a client of another CA was accepted");
+    let (served, fetched) = ping(ours.rustls_server(members()).unwrap(), stranger.rustls_client(), NAME).await;
+    assert!(served.is_err() && fetched.is_err(), "a client of another CA was accepted");
 
     let impostor = foreign.node_trusting(NAME, &authority.ca_pem());
-    let (served, asked) = ping(impostor.rustls_server(members()).unwrap(), ours.rustls_client(), NAME).await;
-    assert!(served.is_err() && asked.is_err(), "a server of another CA was accepted");
+    let (served, fetched) = ping(impostor.rustls_server(members()).unwrap(), ours.rustls_client(), NAME).await;
+    assert!(served.is_err() && fetched.is_err(), "a server of another CA was accepted");
 
-    let (served, asked) = ping(ours.rustls_server(members()).unwrap(), ours.rustls_client(), "n9.dc-a.meridian").await;
-    assert!(served.is_err() && asked.is_err(), "a server with the wrong name was accepted");
+    let (served, fetched) =
+        ping(ours.rustls_server(members()).unwrap(), ours.rustls_client(), "n9.dc-a.meridian").await;
+    assert!(served.is_err() && fetched.is_err(), "a server with the wrong name was accepted");
 }
 
 #[tokio::test]
@@ -92,8 +93,8 @@ async fn bulk_clients_with_a_certificate_of_a_non_member_are_refused() {
     let authority = Authority::new();
     let server = authority.node(NAME).rustls_server(members()).unwrap();
     for name in ["localhost", "n9.dc-a.meridian"] {
-        let (served, asked) = ping(Arc::clone(&server), authority.node(name).rustls_client(), NAME).await;
-        assert!(served.is_err() && asked.is_err(), "{name}");
+        let (served, fetched) = ping(Arc::clone(&server), authority.node(name).rustls_client(), NAME).await;
+        assert!(served.is_err() && fetched.is_err(), "{name}");
     }
 }
 
@@ -103,8 +104,8 @@ async fn a_client_of_another_protocol_is_refused() {
     let server = authority.node(NAME);
     let mut other = ClientConfig::clone(&server.rustls_client());
     other.alpn_protocols = vec![b"h2".to_vec()];
-    let (served, asked) = ping(server.rustls_server(members()).unwrap(), Arc::new(other), NAME).await;
-    assert!(served.is_err() && asked.is_err());
+    let (served, fetched) = ping(server.rustls_server(members()).unwrap(), Arc::new(other), NAME).await;
+    assert!(served.is_err() && fetched.is_err());
 }
 
 fn write_identity(directory: &Path, ca: &str, certificate: &str, key: &str) {

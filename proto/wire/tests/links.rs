@@ -135,8 +135,8 @@ async fn another_cluster_protocol_or_node_is_a_failed_precondition() {
     for refused in [other_cluster, other_protocol, other_node] {
         assert_eq!(exchange(&client, refused).await.unwrap_err().code(), Code::FailedPrecondition);
     }
-    let nobody = RaftMessage { caller: None, ..message(b"") };
-    assert_eq!(exchange(&client, nobody).await.unwrap_err().code(), Code::InvalidArgument);
+    let without_caller = RaftMessage { caller: None, ..message(b"") };
+    assert_eq!(exchange(&client, without_caller).await.unwrap_err().code(), Code::InvalidArgument);
 }
 
 /// Sends bytes that are not a valid message.

@@ -249,7 +249,7 @@ fn a_partition_without_a_report_holds_the_watermark_at_zero() {
 }
 
 #[test]
-fn a_node_that_was_given_mirrors_counts_from_zero_and_one_without_any_holds_up_nobody() {
+fn a_node_that_was_given_mirrors_counts_from_zero_and_one_without_any_blocks_nothing() {
     let mut group = Group::new();
     group.apply(register(2, 1, 2));
     group.apply(register(4, 1, 4));

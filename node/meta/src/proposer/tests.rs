@@ -69,12 +69,13 @@ impl Fixture {
     fn enqueue(&self, key: &str) -> oneshot::Receiver<Result<Outcome, MetaError>> {
         let (reply, response) = oneshot::channel();
         let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        let ticket = Ticket { reply, deadline: Instant::now() + Duration::from_secs(20), _share: share };
+        let caller = Caller { reply, deadline: Instant::now() + Duration::from_secs(20), _share: share };
         let body = ObjectBody { etag: "d41d8cd98f00b204e9800998ecf8427e".to_owned(), ..ObjectBody::default() };
         let (bucket, key) = (BucketId([7; 16]), key.parse().unwrap());
         let operation = Operation::Put { bucket, key, mode: VersionMode::Null, body, condition: Condition::None };
         let request = meridian_env::entropy::request_id();
-        let work = Work::Local(Box::new(Waiting { request, operation, seen: Timestamp::ZERO, size: 100, ticket }));
+        let work =
+            Work::Local(Box::new(Waiting { request, operation, chunk_stamp_max: Timestamp::ZERO, size: 100, caller }));
         self.queue.try_send(work).map_err(|_| "queue").unwrap();
         response
     }

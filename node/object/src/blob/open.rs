@@ -1,6 +1,6 @@
 //! Reads a blob: one read for its head and first bytes, from this node if possible, and a stream for the rest.
 //!
-//! Invariants: all data is verified. If a fid belongs to another datacenter, that datacenter is asked before the blob
+//! Invariants: all data is verified. If a fid belongs to another datacenter, that datacenter is queried before the blob
 //! is reported as not found. An expired blob is reported as not found. The bytes of the first read count towards the
 //! transfer memory limit until their reader drops them.
 

@@ -54,7 +54,7 @@ impl RaftHost {
         if let Some(running) = running {
             running.stop(group).await;
         }
-        // Ask again: the leader may have added this node back, and may rely on entries that the replica acknowledged
+        // Query again: the leader may have added this node back, and may rely on entries that the replica acknowledged
         // before it stopped.
         let Some(committed) = self.committed_without_this_node(group, members).await else { return Ok(false) };
         let store = self.store.clone();

@@ -152,7 +152,7 @@ async fn a_group_of_one_applies_in_the_order_of_proposals_and_has_everything_aft
 }
 
 #[tokio::test]
-async fn what_was_answered_survives_a_crash() {
+async fn acknowledged_writes_survive_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     let image = tempfile::tempdir().unwrap();
     let (host, group) = alone(directory.path()).await;

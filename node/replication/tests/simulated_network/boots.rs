@@ -119,17 +119,17 @@ fn calls_time_out_and_their_channel_recovers_after_a_partition() {
     sim.client("dc-a", async move {
         let address = format!("dc-b:{GRPC_PORT}");
         let channel = dialer().channel(&address, &identity, &node_name(1), &timings()).unwrap();
-        let ask = async || {
+        let timed_call = async || {
             let (mut client, began) = (replication_client(channel.clone()), Instant::now());
             let request = BootRequest { caller: local(0).caller(), unused_disk: false };
             let response = call(DEADLINE, request, |request| async move { client.boot(request).await }).await;
             (response, began.elapsed())
         };
-        assert!(ask().await.0.is_ok());
+        assert!(timed_call().await.0.is_ok());
         for _ in 0..3 {
             turmoil::hold("dc-a", "dc-b");
             for _ in 0..4 {
-                let (response, took) = ask().await;
+                let (response, took) = timed_call().await;
                 assert!(
                     response.is_err() && took <= DEADLINE + Duration::from_millis(50),
                     "{response:?} after {took:?}"
@@ -137,12 +137,12 @@ fn calls_time_out_and_their_channel_recovers_after_a_partition() {
             }
             turmoil::release("dc-a", "dc-b");
             turmoil::partition("dc-a", "dc-b");
-            let (response, took) = ask().await;
+            let (response, took) = timed_call().await;
             assert!(response.is_err() && took <= DEADLINE + Duration::from_millis(50), "{response:?} after {took:?}");
             turmoil::repair("dc-a", "dc-b");
             // Keep-alives detect the dead connection, and a new one is made.
             let (timings, repaired) = (timings(), Instant::now());
-            while ask().await.0.is_err() {}
+            while timed_call().await.0.is_err() {}
             let took = repaired.elapsed();
             let bound = timings.keep_alive_interval + timings.keep_alive_timeout + timings.connect_timeout + DEADLINE;
             assert!(took <= bound, "the channel recovered only after {took:?}");

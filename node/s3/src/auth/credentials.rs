@@ -11,7 +11,7 @@ use crate::protocol::principal::Principal;
 #[error("look up an access key: {0}")]
 pub struct CredentialsError(pub String);
 
-/// Looks up access keys. Called twice for each request, so implementations should read from memory.
+/// Looks up access keys. Called for each request, so implementations should read from memory.
 #[async_trait]
 pub trait CredentialsProvider: Send + Sync + 'static {
     /// `None` for a key that does not exist or may not be used.

@@ -46,7 +46,7 @@ const POLICY_SIZE_MIN: usize = 512;
 /// Prefix of the condition keys for the tags of an existing object, in lower case.
 const EXISTING_TAG: &str = "s3:existingobjecttag/";
 
-/// The header that asks to bypass governance retention. Using it needs a separate permission.
+/// The header that requests to bypass governance retention. Using it needs a separate permission.
 const BYPASS_HEADER: &str = "x-amz-bypass-governance-retention";
 /// The header that makes a copy also delete its source (docs/adr/0208).
 pub(crate) const MOVE_HEADER: &str = "x-meridian-move";

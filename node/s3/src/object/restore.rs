@@ -1,7 +1,7 @@
 //! RestoreObject. Objects of every class can be read at any time here, so there is nothing to restore.
 //!
 //! Invariants: like S3, the request is refused for an object that is not in an archive class. Tools that restore whole
-//! folders rely on this error to skip such objects.
+//! folders rely on this error to skip such objects. For an object in an archive class, the response is 501.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_RestoreObject.html>
 

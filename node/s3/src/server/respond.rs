@@ -496,7 +496,7 @@ fn may_take_long<B>(request: &Request<B>) -> bool {
 }
 
 /// Whether the client may still send body bytes on this connection. That is also assumed for an empty body with
-/// `Expect: 100-continue`. If such a client gets the final response first, it can't tell whether the server still waits
+/// `Expect: 100-continue`. If such a client gets the final response first, it can't know whether the server still waits
 /// for the body. botocore then mistakes the next response on the connection for the response to this request. HTTP/2 is
 /// not affected, because each request has its own stream.
 pub(crate) fn may_send_body(request: &Request<RequestBody>) -> bool {

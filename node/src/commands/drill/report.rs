@@ -169,7 +169,7 @@ impl DrillReport {
             );
         }
         if losses.writes > LOST_SHOWN_MAX as u64 {
-            let _ = writeln!(text, "\nThe first {LOST_SHOWN_MAX} are shown; the JSON report lists all of them.");
+            let _ = writeln!(text, "\nThe first {LOST_SHOWN_MAX} are shown; the JSON report lists more.");
         }
     }
 }

@@ -146,14 +146,14 @@ fn one_sync_serves_all_waiting_commits_and_none_runs_when_idle() {
     let store = Store::open_with(directory.path(), &memory(), Some(hook)).unwrap();
     store.commit(ONE, &writes(&[("a", Some("1"))])).unwrap();
     let (sender, receiver) = mpsc::channel();
-    let ask = |store: &Store| {
+    let request = |store: &Store| {
         let sender = sender.clone();
         store.sync(move |result| sender.send(result).unwrap());
     };
-    ask(&store);
+    request(&store);
     inside.recv().unwrap();
     for _ in 0..50 {
-        ask(&store);
+        request(&store);
     }
     release.send(()).unwrap();
     for _ in 0..51 {

@@ -125,7 +125,7 @@ impl World {
         node.life += 1;
         let Some(file) = &node.file else { return };
         if file.fenced || file.sealed {
-            // A fenced or sealed replica needs no core, because calls are answered from its file.
+            // A fenced or sealed replica needs no core, because calls are served from its file.
             return;
         }
         let (durable, committed) = (file.data.len() as u64, file.committed);
@@ -502,7 +502,7 @@ fn acknowledged_and_visible_data_is_never_lost() {
 
 #[test]
 fn simulated_runs_include_acknowledgements_and_replica_losses() {
-    let (mut acknowledged, mut lost) = (0, 0);
+    let mut acknowledged = 0;
     for seed in 0..200 {
         let mut world = World::new(seed);
         for _ in 0..300 {
@@ -517,7 +517,6 @@ fn simulated_runs_include_acknowledgements_and_replica_losses() {
         world.nodes[1].file = None;
         world.start(1);
         world.heal_and_check();
-        lost += 1;
     }
-    assert_eq!((acknowledged, lost), (200, 200));
+    assert_eq!(acknowledged, 200);
 }

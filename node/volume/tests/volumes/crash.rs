@@ -16,7 +16,7 @@ const TASKS: u64 = 6;
 
 /// What was acknowledged, over all starts of a disk.
 #[derive(Default)]
-struct Answered {
+struct Acknowledged {
     lengths: BTreeMap<u64, usize>,
     deleted: Vec<u64>,
     /// Deletes without a response: both outcomes are valid.
@@ -33,7 +33,7 @@ fn length(random: &mut Random) -> usize {
     }
 }
 
-async fn check(seed: u64, disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, responded: &Answered) {
+async fn check(seed: u64, disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, responded: &Acknowledged) {
     let set = open(disk, clock);
     let status = set.state(volume(1)).expect("the volume was created");
     assert_eq!((status.damaged, status.failed), (vec![], None), "seed {seed}");
@@ -61,7 +61,7 @@ async fn live(
     clock: &Arc<HybridClock>,
     random: &mut Random,
     first_key: u64,
-    responded: &mut Answered,
+    responded: &mut Acknowledged,
 ) {
     let set = open(disk, clock);
     disk.cut_power_after(random.below(40));
@@ -112,7 +112,7 @@ async fn acknowledged_needles_survive_any_power_cut() {
         let mut random = Random(seed);
         let disk = SimulatedDisk::new();
         open(&disk, &clock).create(header(1)).unwrap();
-        let mut responded = Answered::default();
+        let mut responded = Acknowledged::default();
         for life in 0..LIVES {
             live(&disk, &clock, &mut random, life * 1_000_000, &mut responded).await;
             disk.restore(random.below(u64::MAX));
@@ -144,7 +144,7 @@ async fn a_power_cut_during_startup_loses_nothing() {
         let mut random = Random(seed ^ 0x5eed);
         let disk = SimulatedDisk::new();
         open(&disk, &clock).create(header(1)).unwrap();
-        let mut responded = Answered::default();
+        let mut responded = Acknowledged::default();
         live(&disk, &clock, &mut random, 0, &mut responded).await;
         disk.restore(random.below(u64::MAX));
         for _ in 0..3 {

@@ -31,7 +31,7 @@ const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode")
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 /// The expected number of response headers, not counting user metadata.
-const ANSWER_HEADERS: usize = 16;
+const RESPONSE_HEADER_COUNT: usize = 16;
 
 impl Gateway {
     /// The response to an authorised GET; `None` leaves it to s3s.
@@ -90,7 +90,7 @@ fn headers_of(info: &ObjectInfo, checksum_mode: Option<&HeaderValue>) -> Option<
     if !tags.is_empty() {
         return None;
     }
-    let mut headers = HeaderMap::with_capacity(ANSWER_HEADERS + user_metadata.len());
+    let mut headers = HeaderMap::with_capacity(RESPONSE_HEADER_COUNT + user_metadata.len());
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(info.size));
     headers.insert(ETAG, HeaderValue::try_from(["\"", &info.etag, "\""].concat()).ok()?);
