@@ -5,6 +5,7 @@ where FUSE is missing. tests/tests/mount.rs tests single operations and failures
 FULL=1 also compares the speed with rclone, and measures listings of many files."""
 
 import os
+import select
 import signal
 import sqlite3
 import statistics
@@ -30,8 +31,9 @@ class Mount:
         self.directory = directory
         env = {**os.environ, "MERIDIAN_ACCESS_KEY": KEYS["ann"][0], "MERIDIAN_SECRET_KEY": KEYS["ann"][1]}
         line = [cluster.program, "mount", source, directory, "--ready-file", cluster.ready_file, *words]
-        self.process = subprocess.Popen([str(word) for word in line], env=env)
-        self.wait("it is mounted", lambda: os.path.ismount(directory))
+        self.process = subprocess.Popen([str(word) for word in line], env=env, stdout=subprocess.PIPE)
+        assert select.select([self.process.stdout], [], [], DEADLINE_S)[0], "timed out waiting until it is mounted"
+        assert self.process.stdout.readline().startswith(b"mounted")
 
     def wait(self, what, is_true):
         deadline = time.monotonic() + DEADLINE_S

@@ -158,11 +158,6 @@ mod tests {
         assert!(locks.valid().check(&path, Some("bob"), false, false, &[]).await.is_ok());
         assert!(locks.ends.lock().is_empty());
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[tokio::test]
     async fn a_lock_still_expires_after_an_unlock_with_the_wrong_path() {
