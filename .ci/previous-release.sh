@@ -18,7 +18,8 @@ echo "Building the previous release once (some minutes, kept in $folder) ..."
 version=0.0.0-previous
 source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
-git archive "$commit" | tar -x -C "$source"
+# The files get the current time. Otherwise cargo would reuse code that it generated for another release.
+git archive "$commit" | tar -x --touch -C "$source"
 sed -i "/^\[workspace.package\]/,/^\[/s/^version = .*/version = \"$version\"/" "$source/Cargo.toml"
 sed -i "/^name = \"meridian/{n;s/^version = .*/version = \"$version\"/}" "$source/Cargo.lock"
 sed -i '/^\[\[bin\]\]/{n;s/.*/name = "meridian-previous"/}' "$source/node/Cargo.toml"

@@ -36,7 +36,7 @@ pub struct Datacenter {
     pub groups: Vec<Group>,
     pub registry: Registry,
     pub mirrors: BTreeMap<VolumeId, Mirror>,
-    /// The delete journals of its own volumes: the ends of the deleted needles.
+    /// For each volume of this datacenter, its deleted needles. A needle is identified by its end offset.
     pub deletes: BTreeMap<VolumeId, Vec<u64>>,
     /// Indexed by datacenter. The entry of this datacenter is unused.
     pub sources: Vec<Source>,

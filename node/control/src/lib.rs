@@ -5,8 +5,8 @@
 //! makes decisions.
 //!
 //! Invariants: a volume accepts no append before its registration is committed (closed-before-watermark); volume ids
-//! and needle keys are never issued twice (ids-issued-once); watermarks only move forward; a boot counter that went
-//! back is refused (rollback-detected).
+//! and needle keys are never issued twice (ids-issued-once); watermarks only move forward; a node is refused if its
+//! boot counter has decreased, because its disk was then restored from an older copy (rollback-detected).
 
 mod changes;
 mod cluster_map;

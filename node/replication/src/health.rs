@@ -86,7 +86,7 @@ pub(crate) fn verdict(local_name: &str, links: &[LinkStatus]) -> (Health, String
             Some(who) => (Health::Critical, format!("DEGRADED: {local_name} can't reach {who}")),
             None => (Health::Critical, format!("DEGRADED: {pair} is down, {behind} behind")),
         },
-        LagState::Clock => (Health::Critical, format!("DEGRADED: {pair} is held by a wrong clock")),
+        LagState::Clock => (Health::Critical, format!("DEGRADED: {pair} is held because a clock is wrong")),
         LagState::Held => (Health::Critical, format!("DEGRADED: {pair} is held, {behind} behind")),
         LagState::FullSync => (Health::Critical, format!("DEGRADED: {pair} needs full sync, {behind} behind")),
     }

@@ -504,7 +504,7 @@ fn word(state: LinkState) -> &'static str {
         LinkState::CatchingUp => "catching up",
         LinkState::Down => "down",
         LinkState::Held => "held",
-        LinkState::ClockSkewed => "held by a wrong clock",
+        LinkState::ClockSkewed => "held because a clock is wrong",
         LinkState::NeedsFullSync => "in need of full sync",
     }
 }

@@ -1,7 +1,8 @@
 //! Ordered walks over one group's rows, with the steps of `kv::Step`.
 //!
-//! Invariants: both bounds are always set on the RocksDB iterator, so that it never walks over tombstones or rows of
-//! a neighbouring group, nor into a range that is known to be empty; a visitor gets rows without the group's prefix.
+//! Invariants: both bounds are always set on the RocksDB iterator, so it never reaches the rows or tombstones of a
+//! neighbouring group. In forward scans, the bounds also exclude ranges that are known to be empty. A visitor gets
+//! rows without the group's prefix.
 
 use std::sync::Arc;
 
@@ -130,7 +131,7 @@ impl<'s> Rows<'s> {
 struct Passed {
     /// RocksDB's counters of this thread.
     counters: PerfContext,
-    /// The first key after the last row.
+    /// Where the current gap begins: just after the last live row, or where the scan began or sought.
     start: Vec<u8>,
     deleted: u64,
     ranges: u64,

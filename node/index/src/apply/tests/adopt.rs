@@ -1,4 +1,5 @@
-//! Copies of a partition from another datacenter, and logs that are cut before all members have them.
+//! Tests of copying a partition's rows from another datacenter, and of truncating a log before every datacenter has its
+//! entries.
 
 use bytes::Bytes;
 use meridian_replicator::{OriginCursor, StableTimes};
@@ -127,7 +128,7 @@ fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
     cut(&mut a, 1, heads.0);
     cut(&mut b, 2, heads.1);
     assert_eq!(a.rows_of(b'l').len(), 1, "the last entry must stay");
-    // Stable times don't release the tombstone before b has it.
+    // b does not have the delete yet, so the stable time has not passed it, and a keeps the tombstone.
     let through = a.cursor(2).applied_through;
     settle(&mut a, through);
     assert_eq!((a.rows_of(b'T').len(), queries::state(&a.kv).unwrap().tombstones), (1, 1));
@@ -161,7 +162,7 @@ fn a_copy_continues_with_another_view_and_the_cursors_move_to_the_lowest() {
     let early = b.clone();
     start(&mut c, CopyReason::Joining);
     merge_part(&mut c, &early, 1);
-    // The source restarts and continues.
+    // The remaining parts come from a newer snapshot, as they would after a restart of the source.
     a.propose(delete("a"));
     a.propose(put("b", 9));
     b.pull(&a);
