@@ -11,13 +11,15 @@
 //! can't be read back before the commit, so an access to them commits first.
 //!
 //! Memory for parts comes from one write budget for all files. If it is exhausted, a writer first commits its own
-//! buffered parts, and then waits. So a waiting file holds no memory that other files wait for (`write-budget-holds`).
-//! `on_pressure` commits idle files. A file that is written in many places keeps small pages instead (`scattered`).
+//! buffered parts, and then waits. A waiting writer therefore holds no memory that other writers need
+//! (`write-budget-holds`). `on_pressure` commits idle files. A file that is written in many places keeps small pages
+//! instead (`scattered`).
 //!
 //! Invariants:
 //! - `commit` returns `Ok` only when the store has acknowledged all earlier writes.
 //! - The full size of a part stays reserved in the budget until the part has been uploaded.
-//! - After an error or a cancelled commit, the uncommitted bytes are discarded, and every later use returns the error.
+//! - After a failed upload or a cancelled commit, the uncommitted bytes are discarded, and every later read, write or
+//!   commit returns the error.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -43,12 +45,13 @@ mod scattered;
 
 use scattered::ScatteredWrites;
 
-/// Parts that are copied inside the store at the same time.
+/// The maximum number of parts that are copied inside the store concurrently.
 const COPIES_IN_FLIGHT_MAX: usize = 8;
 /// A file that was not written for this long may be committed when other files wait for memory. Without this delay,
-/// files that are written at the same time would be stored after each part, and copied each time.
+/// files that are written at the same time would be committed after each part, and each commit would copy all earlier
+/// parts again.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
-/// How long a file waits until the store has dropped the parts of an aborted upload.
+/// The timeout for the request that aborts a multipart upload.
 const ABORT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The state that the open files of a process share.
@@ -60,7 +63,7 @@ pub struct ContentConfig {
     pub part_size: u64,
     pub buffer: WriteBuffer,
     pub cache: ReadCache,
-    /// Called when a writer has to wait: commits files that hold buffered parts and are not written now.
+    /// Called when a writer has to wait for memory. The callback commits idle files that have buffered parts.
     pub on_pressure: Arc<dyn Fn() + Send + Sync>,
     /// Whether a reader continues with the new version when another client replaces the file. Otherwise it fails.
     pub follows_writers: bool,
@@ -69,7 +72,7 @@ pub struct ContentConfig {
 pub struct FileContent {
     config: ContentConfig,
     state: Mutex<State>,
-    /// A copy for readers of attributes, so that they do not wait for uploads.
+    /// A copy of the size and the attributes, so that reading them does not wait while an upload holds `state`.
     shown: parking_lot::Mutex<Shown>,
 }
 
@@ -82,11 +85,11 @@ struct Shown {
 struct State {
     key: String,
     stored: Option<StoredVersion>,
-    /// The bytes of the stored version from here on are not part of the file: it was truncated.
+    /// How many bytes of the stored version still belong to the file. Less than the stored size after a truncation.
     stored_end: u64,
     size: u64,
     buffered: BTreeMap<u32, Part>,
-    /// If set, receives all writes, and `buffered` is empty.
+    /// Set while the file buffers small pages instead of whole parts. All writes then go here, and `buffered` is empty.
     scattered: Option<ScatteredWrites>,
     upload: Option<Upload>,
     attributes: FileAttributes,
@@ -100,14 +103,14 @@ struct State {
 
 /// Bytes that were written to a part of the file.
 struct Part {
-    /// Up to the last byte that was written; zero where nothing was written.
+    /// The content of the part, up to the last written byte. Unwritten ranges contain zeros.
     data: Vec<u8>,
     written: Extents,
     reservation: Reservation,
 }
 
 impl Part {
-    /// Makes the first `length` bytes usable. Never allocates more than the part's size, which is reserved.
+    /// Extends `data` with zeros to at least `length` bytes. Never allocates more than the reserved `part_size`.
     fn extend(&mut self, length: usize, part_size: usize) {
         if self.data.len() < length {
             if self.data.capacity() < length {
@@ -236,12 +239,9 @@ impl FileContent {
         if self.touches_sealed(&state, &range) {
             self.commit_locked(&mut state).await?;
         }
-        let ahead = state.ahead.after(range.clone());
-        if let Some(stored) = &state.stored
-            && !ahead.is_empty()
-            && ahead.start < state.stored_end
-        {
-            self.config.cache.reader(&self.config.client, (&self.config.bucket, &state.key), stored).read_ahead(ahead);
+        if let Some(stored) = state.stored.as_ref().filter(|_| range.end < state.stored_end) {
+            let reader = self.config.cache.reader(&self.config.client, (&self.config.bucket, &state.key), stored);
+            reader.read_ahead(&mut state.ahead, range.clone());
         }
         if !state.has_parts() && range.end <= state.stored_end {
             let (key, stored) = (state.key.clone(), state.stored.clone());
@@ -445,7 +445,8 @@ impl FileContent {
         self.abort(&state.key, upload).await;
     }
 
-    /// Reserves memory for one more part, or sets `scattered`.
+    /// Reserves memory for one more part. If the budget is exhausted, may switch the file to pages (`scattered`)
+    /// instead.
     async fn reserve_part(&self, state: &mut State, index: u32) -> Result<(), FileError> {
         let mut reservation = self.config.buffer.try_reserve(self.config.part_size);
         if reservation.is_none() {
@@ -465,7 +466,7 @@ impl FileContent {
         Ok(())
     }
 
-    /// Writes into pages. Returns `false` if there is no memory for them. In that case all earlier writes were stored.
+    /// Writes into pages. If no memory is left for pages, commits the file and returns `false` without writing `data`.
     async fn write_scattered(&self, state: &mut State, offset: u64, data: &[u8]) -> Result<bool, FileError> {
         let range = offset..offset + data.len() as u64;
         while let Some(scattered) = &mut state.scattered {
@@ -516,7 +517,7 @@ impl FileContent {
         Ok(())
     }
 
-    /// Sends a part in the background. Its memory is released when that has ended.
+    /// Sends a part in the background. Its memory is released when the request ends.
     fn send(&self, state: &mut State, index: u32, part: Part) {
         let Some(upload) = &mut state.upload else { return };
         let (client, bucket, key) = (self.config.client.clone(), Arc::clone(&self.config.bucket), state.key.clone());
@@ -534,8 +535,8 @@ impl FileContent {
         if !state.is_written && !state.has_new_attributes {
             return Ok(());
         }
-        // Mark the file as failed until the commit ends. If this future is dropped, the parts that it has taken are
-        // lost.
+        // Mark the file as failed until the commit ends. If this future is dropped, the parts that it has removed from
+        // `state` are lost, so the file must remain failed.
         state.failed = Some(FileError::Failed("storing the file was interrupted".to_owned()));
         let outcome = match state.is_written {
             false => self.commit_attributes(state).await,
@@ -714,7 +715,7 @@ impl FileContent {
         if range.is_empty() { Ok(Bytes::new()) } else { self.read_stored(&key, &stored, range).await }
     }
 
-    /// Ends the use of this content with an error.
+    /// Marks the file as failed, discards its uncommitted writes and aborts its upload.
     async fn give_up(&self, state: &mut State, error: FileError) -> FileError {
         let upload = state.upload.take();
         let error = state.fail(error);
@@ -738,7 +739,7 @@ impl FileContent {
 }
 
 impl State {
-    /// Returns the error that the content ended with.
+    /// Returns the recorded error if the file has failed.
     fn check(&mut self) -> Result<(), FileError> {
         match self.failed.clone() {
             None => Ok(()),
@@ -761,7 +762,7 @@ impl State {
         self.scattered = None;
     }
 
-    /// Discards uncommitted writes.
+    /// Records the error and discards uncommitted writes.
     fn fail(&mut self, error: FileError) -> FileError {
         self.drop_parts();
         self.upload = None;

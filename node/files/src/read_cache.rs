@@ -1,13 +1,14 @@
-//! An in-memory cache of blocks of stored versions, shared by all files of a process. Also decides which blocks to read
+//! An in-memory cache of object data, shared by all files of a process. This module also decides which blocks to read
 //! ahead.
 //!
 //! A block belongs to one version of one object, so it never becomes stale. Blocks of versions that are no longer read
 //! are evicted like all others, least recently used first.
 //!
-//! Random reads load small blocks, so that little is transferred in vain. Long sequential reads load large blocks,
+//! Random reads load small blocks, so that few unneeded bytes are transferred. Long sequential reads load large blocks,
 //! because each request costs the server processor time.
 //!
-//! Invariants: the total size of the blocks is at most the limit; a block is requested once, however many readers wait.
+//! Invariants: the total size of the cached blocks is at most the limit (blocks that are still loading do not count);
+//! readers that need the same block at the same time share one request.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,8 +28,9 @@ const SMALL_SIZE: u64 = 1 << 20;
 const LARGE_SIZE: u64 = 4 << 20;
 /// The most bytes that are read ahead of a sequential reader.
 const AHEAD_MAX: u64 = 16 << 20;
-/// The kernel sends several reads of one reader at once, and they may arrive out of order. A read within this many
-/// bytes of the previous ones still counts as sequential.
+/// The kernel sends several reads of one reader at once, and they may arrive out of order. So a read that starts near
+/// the end of the previous reads still counts as sequential. The tolerated distance grows with the read-ahead window,
+/// from `SMALL_SIZE` up to this many bytes.
 const REORDERING_MAX: u64 = 4 << 20;
 
 type Loading = Shared<BoxFuture<'static, Result<Bytes, FileError>>>;
@@ -66,7 +68,7 @@ pub struct ReadCache(Arc<Mutex<Blocks>>);
 struct Blocks {
     limit_bytes: u64,
     used_bytes: u64,
-    /// Each block with the time of its last use.
+    /// The cached blocks, each with the value of the counter `uses` at its last use.
     ready: BTreeMap<BlockId, (Bytes, u64)>,
     by_use: BTreeMap<u64, BlockId>,
     loading: BTreeMap<BlockId, Loading>,
@@ -114,7 +116,7 @@ impl ReadCache {
         Self(Arc::new(Mutex::new(Blocks { limit_bytes, used_bytes: 0, ready, by_use, loading, uses: 0 })))
     }
 
-    /// Returns a reader of one version of an object, which uses this cache.
+    /// Returns a reader that reads one version of an object through this cache.
     pub(crate) fn reader(&self, client: &Client, (bucket, key): (&str, &str), version: &StoredVersion) -> CachedReader {
         CachedReader {
             cache: self.clone(),
@@ -161,18 +163,21 @@ impl CachedReader {
         Ok(if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() })
     }
 
-    /// Starts to load the bytes that a sequential reader will need next, and does not wait for them.
-    pub fn read_ahead(&self, ahead: Range<u64>) {
+    /// Notes a read of `range`. If the reader is sequential, starts to load the bytes that it will need next, and does
+    /// not wait for them.
+    pub fn read_ahead(&self, ahead: &mut ReadAhead, range: Range<u64>) {
         let limit_bytes = self.cache.0.lock().limit_bytes;
-        let is_long_read = ahead.end - ahead.start >= 2 * LARGE_SIZE;
+        let previous = Block::containing(ahead.at, LARGE_SIZE);
         // Use at most half of the cache, or the new blocks would evict those that the reader needs first.
-        let end = ahead.end.min(ahead.start + limit_bytes / 2).min(self.size);
-        self.load(ahead.start..end, if is_long_read { LARGE_SIZE } else { SMALL_SIZE });
+        let next = ahead.after(range, AHEAD_MAX.min(limit_bytes / 2));
+        let is_long_read = ahead.window >= 2 * LARGE_SIZE;
+        self.load(next.start..next.end.min(self.size), if is_long_read { LARGE_SIZE } else { SMALL_SIZE });
         // A file that is larger than the cache would evict all other files, and then its own beginning. Drop the
-        // blocks that its reader has passed instead.
+        // blocks that its reader has passed instead. Drop each only once, because another reader may load it again.
         if is_long_read
             && self.size > limit_bytes
-            && let Some(passed) = ahead.start.checked_sub(REORDERING_MAX + LARGE_SIZE)
+            && Block::containing(ahead.at, LARGE_SIZE) != previous
+            && let Some(passed) = previous.start.checked_sub(REORDERING_MAX)
         {
             self.cache.0.lock().remove(&self.id(Block::containing(passed, LARGE_SIZE)));
         }
@@ -228,27 +233,33 @@ impl CachedReader {
     }
 }
 
-/// Recognises sequential readers of one file. Pure.
+/// Detects whether a file is read sequentially. It does no I/O.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReadAhead {
-    /// The offset at which the last read ended.
+    /// The highest end offset of the current series of sequential reads.
     at: u64,
     /// The number of bytes to read ahead. It doubles with each sequential read that reaches a new small block.
     window: u64,
+    /// The offset up to which this series has been read ahead.
+    requested_to: u64,
 }
 
 impl ReadAhead {
-    /// Notes a read of `range`, and returns the bytes to read ahead. They may extend past the end of the file.
-    pub fn after(&mut self, range: Range<u64>) -> Range<u64> {
-        let is_near = range.start.abs_diff(self.at) <= self.window.clamp(SMALL_SIZE, REORDERING_MAX);
-        let is_new_block = range.end / SMALL_SIZE > self.at / SMALL_SIZE;
-        self.window = match (is_near, is_new_block) {
-            (true, true) => (self.window * 2).clamp(SMALL_SIZE, AHEAD_MAX),
-            (true, false) => self.window,
-            (false, _) => 0,
-        };
-        self.at = if is_near { self.at.max(range.end) } else { range.end };
-        range.end..range.end + self.window
+    /// Records a read of `range`, and returns the range to read ahead. That range ends at most `window_max` bytes after
+    /// the reader's position, and may extend past the end of the file.
+    ///
+    /// Each byte is returned only once. If many readers share a small cache, they evict each other's blocks. Requesting
+    /// these blocks again with every read would multiply the traffic.
+    fn after(&mut self, range: Range<u64>, window_max: u64) -> Range<u64> {
+        if range.start.abs_diff(self.at) > self.window.clamp(SMALL_SIZE, REORDERING_MAX) {
+            *self = Self { at: range.end, window: 0, requested_to: range.end };
+        } else if range.end / SMALL_SIZE > self.at / SMALL_SIZE {
+            self.window = (self.window * 2).max(SMALL_SIZE).min(window_max);
+        }
+        self.at = self.at.max(range.end);
+        let start = self.requested_to.max(self.at);
+        self.requested_to = start.max(self.at + self.window);
+        start..self.requested_to
     }
 }
 
@@ -271,7 +282,7 @@ mod tests {
         let mut ahead = ReadAhead::default();
         for start in (0..content.len()).step_by(PIECE_SIZE) {
             let end = content.len().min(start + PIECE_SIZE);
-            reader.read_ahead(ahead.after(start as u64..end as u64));
+            reader.read_ahead(&mut ahead, start as u64..end as u64);
             assert!(reader.read(start as u64..end as u64).await.unwrap() == content[start..end], "at {start}");
         }
     }
@@ -311,6 +322,36 @@ mod tests {
         assert!(requested <= content.len() + LARGE_SIZE as usize, "{requested} bytes were requested");
     }
 
+    /// Lets readers take turns at reading 128 KiB, each `distance` bytes after the previous one. Returns how many bytes
+    /// were requested from the store for each byte that was read.
+    async fn traffic_of(store: &Store, readers: &[CachedReader], distance: u64) -> f64 {
+        const PIECE_SIZE: u64 = 128 << 10;
+        let (mut aheads, mut read) = (vec![ReadAhead::default(); readers.len()], 0);
+        for position in (0..readers[0].size + distance * readers.len() as u64).step_by(PIECE_SIZE as usize) {
+            for ((reader, ahead), index) in readers.iter().zip(&mut aheads).zip(0..) {
+                let start = position.checked_sub(index * distance).filter(|start| *start < reader.size);
+                let Some(range) = start.map(|start| start..reader.size.min(start + PIECE_SIZE)) else { continue };
+                reader.read_ahead(ahead, range.clone());
+                read += reader.read(range).await.unwrap().len();
+                tokio::task::yield_now().await; // lets the requests of the read-ahead finish
+            }
+        }
+        store.reads.lock().drain(..).map(|range| range.len()).sum::<usize>() as f64 / read as f64
+    }
+
+    #[tokio::test]
+    async fn concurrent_readers_do_not_multiply_the_traffic() {
+        let (store, cache) = (Arc::new(Store::default()), ReadCache::new(32 << 20));
+        let mut readers = Vec::new();
+        for key in ["a", "b", "c", "d"] {
+            readers.push(stored(&store, &cache, key, 40).await.1);
+        }
+        let traffic = traffic_of(&store, &readers, 0).await;
+        assert!(traffic <= 3.0, "readers of different files requested each byte {traffic} times");
+        let traffic = traffic_of(&store, &[readers[0].clone(), readers[0].clone()], 16 << 20).await;
+        assert!(traffic <= 1.5, "two readers of one file requested each byte {traffic} times");
+    }
+
     #[test]
     fn the_block_that_was_not_used_for_longest_is_evicted() {
         let cache = ReadCache::new(20);
@@ -329,13 +370,15 @@ mod tests {
     #[test]
     fn only_sequential_reads_are_read_ahead() {
         let mut ahead = ReadAhead::default();
+        let mut requested = Vec::new();
         let mut window_after = |mib: u64| {
-            let found = ahead.after(mib << 20..(mib + 1) << 20);
-            assert_eq!(found.start, (mib + 1) << 20);
-            (found.end - found.start) >> 20
+            let next = ahead.after(mib << 20..(mib + 1) << 20, AHEAD_MAX);
+            requested.extend(next.start >> 20..next.end >> 20);
+            ahead.window >> 20
         };
         assert_eq!([0, 1, 2, 3, 4, 5].map(&mut window_after), [1, 2, 4, 8, 16, 16]);
         assert_eq!([9, 6, 8, 7, 10].map(&mut window_after), [16; 5], "reordered reads ended the read-ahead");
         assert_eq!([50, 9, 13].map(&mut window_after), [0; 3]);
+        assert_eq!(requested, (1..27).collect::<Vec<_>>());
     }
 }
