@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use meridian_object::{Identity, Objects, SessionError};
 use meridian_rest::AdminKeys;
 use meridian_s3::{CatalogUsers, CredentialsError, CredentialsProvider, Principal};
 use meridian_sigv4::SecretKey;
-use subtle::ConstantTimeEq;
 
 use crate::secrets::SecretKeeper;
 
@@ -31,7 +31,7 @@ impl Users {
     /// Returns the administrator if `access_key` is one of the administrator's keys and has not expired.
     fn administrator(&self, access_key: &str) -> Option<Principal> {
         let keys = self.secrets.admin_keys();
-        let key = keys.iter().find(|key| key.access_key.as_bytes().ct_eq(access_key.as_bytes()).into())?;
+        let key = keys.iter().find(|key| verify_slices_are_equal(key.access_key.as_bytes(), access_key.as_bytes()).is_ok())?;
         let is_valid = key.ends_unix_ms.is_none_or(|ends| self.objects.now_unix_ms() < ends);
         let (secret_key, identity) = (key.secret_key.clone(), Arc::clone(&self.administrator));
         is_valid.then_some(Principal { secret_key, identity, session: None })

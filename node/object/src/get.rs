@@ -11,7 +11,7 @@ use meridian_types::{BucketName, ObjectKey};
 use crate::read_row::requested_range;
 use crate::{ByteStream, CustomerKey, ObjectError, ObjectInfo, Objects, Preconditions, RangeSpec, VersionName};
 
-/// Used by GET and HEAD.
+/// The parameters of a GET or HEAD request.
 #[derive(Debug, Clone)]
 pub struct GetRequest {
     pub bucket: BucketName,
@@ -34,13 +34,13 @@ pub struct GetOutcome {
 impl Objects {
     /// # Errors
     /// `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `DeleteMarker`, `NotModified`, `PreconditionFailed`,
-    /// `InvalidRange`, `InvalidPartNumber`, `Unavailable` when no reachable holder has the first bytes. Later failures
-    /// are errors of the body.
+    /// `InvalidRange`, `InvalidPartNumber`, `Unavailable` when the first bytes can't be read from any reachable copy.
+    /// Later failures are reported by the body stream.
     pub async fn get(&self, request: GetRequest) -> Result<GetOutcome, ObjectError> {
         self.get_with_key(request, None).await
     }
 
-    /// GET with the customer's key of an object encrypted with it.
+    /// Like `get`, with the customer key that is needed to read an SSE-C object.
     ///
     /// # Errors
     /// Those of `get`; `Refused` for a key that is missing, wrong or unexpected.
@@ -55,8 +55,9 @@ impl Objects {
         Ok(outcome)
     }
 
-    /// GET of an object that `describe` accepts; returns `None`, before any byte is read, if `describe` rejects it.
-    /// `bucket` is the row that the request was authorised on.
+    /// Like `get_with_key`, but calls `describe` with the object's metadata before any data is read. If `describe`
+    /// returns `None`, this returns `None` too. Otherwise its value is returned with the object. `bucket` is the row
+    /// that the request was authorised on.
     ///
     /// # Errors
     /// Those of `get_with_key`.
@@ -67,12 +68,12 @@ impl Objects {
         customer: Option<&CustomerKey>,
         describe: impl FnOnce(&ObjectInfo) -> Option<T>,
     ) -> Result<Option<(GetOutcome, T)>, ObjectError> {
-        let (row, key) = self.inner.opened_row(bucket, &request.key, request.version.as_ref(), customer).await?;
+        let (mut row, key) = self.inner.opened_row(bucket, &request.key, request.version.as_ref(), customer).await?;
         request.preconditions.check(&row.info.etag, row.info.last_modified_unix_ms)?;
-        let row = row.with_parts(request.part_number).await?;
+        row.load_parts(request.part_number).await?;
         let range = requested_range(&row.info, &request)?;
-        let Some(words) = describe(&row.info) else { return Ok(None) };
+        let Some(description) = describe(&row.info) else { return Ok(None) };
         let body = row.open(&self.inner, key, range.clone()).await?;
-        Ok(Some((GetOutcome { info: row.info, range, body }, words)))
+        Ok(Some((GetOutcome { info: row.info, range, body }, description)))
     }
 }

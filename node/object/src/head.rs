@@ -15,13 +15,13 @@ pub struct ObjectInfo {
     pub key: ObjectKey,
     /// Bytes.
     pub size: u64,
-    /// Hex, without quotes; `md5-n` for a multipart object.
+    /// Hexadecimal, without quotes. For a multipart object, a hyphen and the number of parts follow.
     pub etag: String,
     /// The current attributes, including changes since the write.
     pub attributes: Attributes,
     pub stamp: Stamp,
     pub version: VersionId,
-    /// The id that clients see: none in a bucket that never had versioning, nor in listings.
+    /// The version id that clients see. It is `None` in listings, and in a bucket that never had versioning.
     pub shown_version: Option<VersionName>,
     pub last_modified_unix_ms: u64,
     /// Empty unless the object was uploaded in parts.
@@ -43,8 +43,9 @@ impl Objects {
     /// Those of `get` that don't concern bytes.
     pub async fn head(&self, request: GetRequest) -> Result<HeadOutcome, ObjectError> {
         let bucket = self.inner.bucket_row(&request.bucket).await?;
-        let row = self.inner.row_in(&bucket, &request.key, request.version.as_ref()).await?;
-        outcome(row.with_parts(request.part_number).await?, &request)
+        let mut row = self.inner.row_in(&bucket, &request.key, request.version.as_ref()).await?;
+        row.load_parts(request.part_number).await?;
+        outcome(row, &request)
     }
 
     /// HEAD for clients. An SSE-C object requires its customer key.
@@ -57,8 +58,9 @@ impl Objects {
         customer: Option<&CustomerKey>,
     ) -> Result<HeadOutcome, ObjectError> {
         let bucket = self.inner.bucket_row(&request.bucket).await?;
-        let row = self.inner.opened_row(&bucket, &request.key, request.version.as_ref(), customer).await?.0;
-        outcome(row.with_parts(request.part_number).await?, &request)
+        let mut row = self.inner.opened_row(&bucket, &request.key, request.version.as_ref(), customer).await?.0;
+        row.load_parts(request.part_number).await?;
+        outcome(row, &request)
     }
 }
 

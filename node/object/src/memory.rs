@@ -1,7 +1,7 @@
 //! Limits the memory of running transfers with two budgets: one for small pieces, and one for chunks and large pieces.
 //!
 //! Every transfer may hold a small piece, however slowly its client reads or sends. Whole chunks and large pieces are
-//! for clients that transfer quickly: a slow client never holds memory that the others need.
+//! for clients that transfer quickly. So a slow client never holds memory that other clients need.
 //!
 //! Invariants: neither budget is exceeded. A wait for memory has a time limit, after which it fails with `Busy`. Reads
 //! use at most half of the large budget, because a write can't proceed without memory for a whole chunk.
@@ -41,7 +41,7 @@ impl TransferMemory {
     /// Reserves memory for a small piece.
     ///
     /// # Errors
-    /// `Busy` when there is none within `MEMORY_WAIT`.
+    /// `Busy` if the memory does not become free within `MEMORY_WAIT`.
     pub(crate) async fn small(&self, size: usize) -> Result<OwnedSemaphorePermit, ObjectError> {
         acquire(&self.small, size, MEMORY_WAIT).await
     }
@@ -49,13 +49,13 @@ impl TransferMemory {
     /// Reserves memory for a chunk.
     ///
     /// # Errors
-    /// `Busy` when there is none within `wait`.
+    /// `Busy` if the memory does not become free within `wait`.
     pub(crate) async fn large(&self, size: usize, wait: Duration) -> Result<OwnedSemaphorePermit, ObjectError> {
         acquire(&self.large, size, wait).await
     }
 
     /// Reserves memory for a large piece of a read, if enough of the budget stays free. For a reader that proved to be
-    /// fast, half must stay free. For other readers, three quarters must.
+    /// fast, half must stay free. For other readers, three quarters must stay free.
     pub(crate) fn spare(&self, size: usize, is_fast: bool) -> Option<OwnedSemaphorePermit> {
         let left = self.large.available_permits().checked_sub(size)?;
         let kept = if is_fast { self.large_size / 2 } else { self.large_size / 4 * 3 };
@@ -69,7 +69,8 @@ impl TransferMemory {
         self.small.available_permits() < ALL / 8 * 7
     }
 
-    /// Whether chunks of slow clients should release their memory.
+    /// Whether less than half of the large budget is free. Uploads of slow clients then release the memory of their
+    /// chunks.
     pub(crate) fn is_short(&self) -> bool {
         self.large.available_permits() < self.large_size / 2
     }
@@ -85,6 +86,11 @@ fn permits(size: usize) -> u32 {
 }
 
 async fn acquire(budget: &Arc<Semaphore>, size: usize, wait: Duration) -> Result<OwnedSemaphorePermit, ObjectError> {
+    // Usually there is enough memory, and no timer is needed. This does not overtake waiting requests, because the
+    // semaphore gives released memory to them first.
+    if let Ok(permit) = Arc::clone(budget).try_acquire_many_owned(permits(size)) {
+        return Ok(permit);
+    }
     match tokio::time::timeout(wait, Arc::clone(budget).acquire_many_owned(permits(size))).await {
         Ok(permit) => Ok(permit.expect("the budget is never closed")),
         Err(_) => Err(ObjectError::Busy("the memory for transfers is in use")),

@@ -4,8 +4,8 @@
 //! During an import, a read also checks the old store, unless a client has written or deleted the key here. A small
 //! object is imported at once and then read locally. A large object is streamed from the old store.
 //!
-//! Invariants: what clients wrote or deleted here is never replaced by the old store's state (import-yields); if the
-//! old store does not respond, a read returns the local data, and fails only if there is none.
+//! Invariants: what clients wrote or deleted here is never replaced by the old store's state (import-yields). If the
+//! old store does not respond, a read of an object returns the local data, and fails only if there is none.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -69,7 +69,7 @@ pub struct OldObject {
 /// The bytes of an object of the old store.
 #[async_trait]
 pub trait OldBytes: Send + Sync {
-    /// The parts of an object that was uploaded in parts, for a request that names one.
+    /// The part sizes of a multipart object. They are needed for requests that have a part number.
     ///
     /// # Errors
     /// `Unavailable` when the old store does not respond or does not report the parts.
@@ -83,7 +83,8 @@ pub trait OldBytes: Send + Sync {
 /// The stores that buckets are imported from.
 #[async_trait]
 pub trait OldStore: Send + Sync {
-    /// Looks for something newer than `here`. With `whole`, the object is imported whatever its size.
+    /// Checks whether the old store has something newer than the local state `here`. If `whole` is set, a newer object
+    /// is imported before the call returns, even if it is large.
     ///
     /// # Errors
     /// `Unavailable` when the old store does not respond.
@@ -96,13 +97,15 @@ pub trait OldStore: Send + Sync {
         whole: bool,
     ) -> Result<There, ObjectError>;
 
-    /// A page of the old store; `None` if everything that it would add is here.
+    /// Lists a page of the old store's objects. Returns `None` if the old store has nothing to add to the local
+    /// listing.
     ///
     /// # Errors
     /// `Unavailable` when the old store does not respond.
     async fn list(&self, bucket: &BucketRow, request: &ListRequest) -> Result<Option<ListPage>, ObjectError>;
 
-    /// A page of the old store's versions; `None` if everything that it would add is here.
+    /// Lists a page of the old store's versions. Returns `None` if the old store has nothing to add to the local
+    /// listing.
     ///
     /// # Errors
     /// `Unavailable` when the old store does not respond.
@@ -114,8 +117,8 @@ pub trait OldStore: Send + Sync {
 }
 
 impl Objects {
-    /// From now on reads of buckets that are being imported look at their old stores. Only the first call has an
-    /// effect.
+    /// Sets the interface through which reads reach the old stores of buckets that are being imported. Only the first
+    /// call has an effect.
     pub fn set_old_store(&self, old_store: Arc<dyn OldStore>) {
         let _ = self.inner.old_store.set(old_store);
     }
@@ -130,7 +133,7 @@ impl Objects {
 }
 
 impl Inner {
-    /// The store that a bucket is being imported from, if there is one and this request may see it.
+    /// The store that a bucket is being imported from, if there is one. Always `None` for a handle from `here_only`.
     pub(crate) fn old_store_of(&self, bucket: &BucketRow) -> Option<Arc<dyn OldStore>> {
         if self.is_here_only || !is_importing(bucket) {
             return None;
@@ -163,7 +166,7 @@ impl Inner {
         }
     }
 
-    /// `row_here`, unless the old store has something newer.
+    /// Like `row_here`, but returns the old store's object if that is newer than the local one.
     pub(crate) async fn row_here_or_there(
         &self,
         old_store: &dyn OldStore,
@@ -202,8 +205,8 @@ impl Inner {
             Some(VersionName::Own(version)) => queries::version_row(&view, bucket.id, key, *version),
             Some(VersionName::Original(id)) => queries::imported_row(&view, bucket.id, key, id),
         };
-        // The old store need not be queried in two cases. A version with an id is immutable, so a local row is current.
-        // And an id that was generated here can't exist in the old store.
+        // In two more cases the result is `Written`, so that the old store is not queried. A version with an id is
+        // immutable, so a local row is current. And an id that was generated here can't exist in the old store.
         let has_id = version.is_some_and(|version| *version != VersionName::Own(VersionId::Null));
         let is_own = matches!(version, Some(VersionName::Own(id @ VersionId::Stamp(_))) if !id.is_imported());
         Ok(match row.map_err(index_error)?.filter(|row| !is_withdrawn(row)) {
@@ -334,8 +337,8 @@ impl Inner {
                 let PartitionId(partition) = partition_of(bucket, &key, partitions);
                 let view = &views[usize::from(partition)];
                 Ok(match queries::object_row(view, bucket, &key)? {
-                    // A client may have written the key after the local page was read. The old store's entry is then
-                    // listed, which was the state before that write.
+                    // A client may have written the key after the local page was read. The listing then shows the old
+                    // store's entry. That is correct, because it was the key's state before the write.
                     Some(row) if !row.is_imported() && !row.kind.is_visible() => ListedState::Deleted,
                     Some(row) if !row.is_imported() => ListedState::Shown,
                     _ if !queries::removed_imports(view, bucket, &key)?.is_empty() => ListedState::HasRemovals,
@@ -347,14 +350,15 @@ impl Inner {
         .await
     }
 
-    /// A page of a bucket's versions with those that are only in its old store.
+    /// A page of a bucket's versions, including the versions that exist only in its old store.
     pub(crate) async fn list_versions_with_old(
         &self,
         old_store: &dyn OldStore,
         bucket: &BucketRow,
         mut request: ListVersionsRequest,
     ) -> Result<VersionsPage, ObjectError> {
-        // Both stores continue at the same position.
+        // Convert the version marker to its position among the key's versions, so that both stores continue at the same
+        // position.
         if let (Some(key), Some(version)) = (&request.after_key, &request.after_version)
             && let Some(place) = self.place_of(bucket.id, key, version).await?
         {
@@ -377,8 +381,8 @@ impl Inner {
                     None => true,
                     Some(row) if row.kind == VersionKind::Tombstone => row.is_imported(),
                     Some(row) if row.version == VersionId::Null => row.is_imported() && !nulls.contains(&version.key),
-                    // The version is on the local page too, unless it was imported since. The merge detects the
-                    // duplicate by its position.
+                    // The version is on the local page too, unless it was imported after that page was read. The merge
+                    // detects the duplicate by its position.
                     Some(row) => row.version == version.version,
                 };
                 if is_listed {
@@ -393,12 +397,12 @@ impl Inner {
 }
 
 impl ReadRow {
-    /// Finds the parts of an object that is only in the old store, if the request names one.
-    pub(crate) async fn with_parts(mut self, part_number: Option<u16>) -> Result<Self, ObjectError> {
+    /// Fetches the part sizes from the old store, if the object exists only there and the request has a part number.
+    pub(crate) async fn load_parts(&mut self, part_number: Option<u16>) -> Result<(), ObjectError> {
         if let (Some(there), Some(_)) = (&self.there, part_number) {
             self.info.parts = there.parts().await?;
         }
-        Ok(self)
+        Ok(())
     }
 
     /// The bytes of `range`, from here or from the old store.
@@ -484,7 +488,8 @@ fn merge_pages(here: ListPage, there: ListPage, limit: usize) -> ListPage {
     page
 }
 
-/// The order of a page of versions: by key, the newest first. A common prefix has no place.
+/// The sort key in a page of versions: first the object key, then the version's position, newest first. A common prefix
+/// has no position.
 type VersionAt = (String, Option<Reverse<Stamp>>);
 
 /// The end of a local page: its last version or common prefix.
@@ -494,7 +499,8 @@ fn end_here(page: &VersionsPage) -> Option<VersionAt> {
     version.max(prefix).filter(|_| page.truncated)
 }
 
-/// The end of a page of the old store, which has all versions of its last key.
+/// The end of a page of the old store. Such a page contains all versions of its last key, so it ends at the oldest
+/// possible position of that key.
 fn end_there(page: &VersionsPage) -> Option<VersionAt> {
     let oldest = imported_place(0, 0);
     Some((page.next_key.clone().filter(|_| page.truncated)?, Some(Reverse(oldest))))

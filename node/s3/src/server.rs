@@ -100,7 +100,8 @@ pub(crate) async fn serve_with(
     let respond = move |mut request: Request<RequestBody>, peer| {
         let responder = Arc::clone(&serving);
         let connection = request.extensions_mut().remove::<Connection>().unwrap_or_default();
-        async move { responder.respond(request, Some(peer), connection).await }
+        // The future has some kilobytes, and hyper moves it several times. Boxed, only a pointer is moved.
+        async move { responder.respond(request, Some(peer), connection).await }.boxed()
     };
     let serving = port.serve(listener, respond, shutdown);
     match &responder.store {
