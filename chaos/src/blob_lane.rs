@@ -1,6 +1,6 @@
 //! The blob lane polls the volume reports of other datacenters, fetches byte ranges for mirrors, and passes both to the
-//! production `DataWatermark`. It is the simulation's counterpart of the lane in `node/replication`. It runs on the
-//! first node of each datacenter.
+//! production `DataWatermark`. It is the simulation's counterpart of the lane in `node/replication`. The lane runs on
+//! the first node of each datacenter.
 //!
 //! Invariants: a mirror reports only synced bytes, except for parked ranges (ranges that failed to transfer and are
 //! retried later). After a restart, the watermark starts at its last committed value, and the rest of its state is
@@ -16,7 +16,7 @@ use crate::planted::{PlantedBug, ShellMistake};
 use crate::volume::{Mirror, Volume};
 use crate::world::{Event, World};
 
-/// The node that the lane runs on.
+/// The node of each datacenter that runs the blob lane, computes stable times and coordinates bucket deletions.
 pub const DRIVER: usize = 0;
 /// Timeout of a call.
 const CALL_DEADLINE_MS: u64 = 1_500;
@@ -24,7 +24,7 @@ const CALL_DEADLINE_MS: u64 = 1_500;
 const RANGE_BYTES_MAX: u64 = 6_000;
 /// A range is parked after it has arrived corrupted this many times.
 const FAILED_CHECKS_MAX: u32 = 2;
-/// All files of the simulation are of the first generation.
+/// The simulation never rewrites a volume file, so every file has the first generation number.
 const GENERATION: FileGeneration = FileGeneration(0);
 
 impl World {
@@ -53,7 +53,8 @@ impl World {
         self.send(source, to, Message::VolumesReply { call, report, deletes });
     }
 
-    /// Processes a report. Late reports are processed too, because reports only add information.
+    /// Processes a source's report of its volumes, and fetches missing bytes for the local mirrors. Late reports are
+    /// processed too, because reports only add information.
     pub fn take_volumes(&mut self, datacenter: usize, source: usize, call: u64, report: RegistryReport) {
         if !self.datacenters[datacenter].nodes[DRIVER].alive {
             return;
@@ -157,7 +158,7 @@ impl World {
         self.fetch(datacenter, source, volume);
     }
 
-    /// The lane's node crashes: unsynced bytes and the state in memory are lost.
+    /// Handles a crash of the lane's node. Unsynced bytes and the state in memory are lost.
     pub fn crash_blob_lane(&mut self, datacenter: usize) {
         let plant = self.plant();
         let subject = &mut self.datacenters[datacenter];

@@ -2,9 +2,9 @@
 //! which nodes must confirm a boot (`meridian_topology::awaited_confirmations`).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. Logs are compared as in
-//! raft, by their last term and their length. A node's registration is a log entry too.
+//! raft, by their last term and their length. A log contains the writes and the registrations of nodes.
 //!
-//! Invariant: the lost disks are never a majority.
+//! Invariant: only a minority of the nodes of a group ever lose their disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +94,8 @@ impl Group {
         Ok(())
     }
 
-    /// A booting node queries the other nodes whether they remember an earlier boot of it. Some responses are lost.
+    /// Boots the node `own`. It queries the other nodes for the state of their disks, and checks whether their logs
+    /// contain its registration from an earlier boot. Some responses are lost.
     fn boot(&mut self, own: NodeId, ids: &BTreeSet<NodeId>, rng: &mut Rng, plant: Sown) {
         let responds = |id: &NodeId, node: &Node, rng: &mut Rng| *id != own && node.alive && !rng.chance(100);
         let responded: Vec<_> = self.nodes.iter().filter(|(id, node)| responds(id, node, rng)).collect();

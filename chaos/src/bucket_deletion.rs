@@ -1,14 +1,16 @@
-//! Two-phase deletion of a bucket (freeze-bucket-everywhere). All datacenters repeatedly create, write to and delete
-//! one bucket (bucket-id-from-name). This is the simulation's counterpart of `bucket_delete` in
+//! Simulates the two-phase deletion of a bucket (freeze-bucket-everywhere). First, every member commits a write freeze,
+//! which blocks writes to the bucket. Then the coordinator proposes the deletion. All datacenters repeatedly create,
+//! write to and delete one bucket (bucket-id-from-name). This is the simulation's counterpart of `bucket_delete` in
 //! `node/object`.
 //!
-//! The oracle treats each incarnation of the bucket as a separate bucket, because each has its own id. The coordinator
-//! runs on the `DRIVER` node of its datacenter. If that node crashes, the deletion ends and leaves write freezes behind
-//! (`left_write_freezes`).
+//! Each time the bucket is created again, it gets a new id. The oracle treats each of these incarnations as a separate
+//! bucket. The coordinator runs on the `DRIVER` node of its datacenter. If that node crashes, the deletion ends and
+//! leaves write freezes behind. The module `left_write_freezes` cleans them up.
 //!
-//! Invariants: the write freeze in the catalog is raised only once, and is committed before any partition is requested
-//! to freeze. A deletion is proposed only when every member has committed its write freeze, no member has an object in
-//! the bucket, and each member's log up to the write freeze is applied here.
+//! Invariants: each attempt raises its write freeze in the catalog only once. That write freeze is committed before any
+//! partition is frozen. A deletion is proposed only when every member has committed its write freeze, no member has an
+//! object in the bucket, and the coordinating datacenter has applied each member's logs up to that member's write
+//! freeze.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,9 +34,10 @@ use crate::{Checked, DATACENTERS, Violation};
 pub const MORTAL: usize = 2;
 pub const MORTAL_NAME: &str = "gamma";
 pub const INCARNATIONS: u32 = 12;
-/// Number of keys that are written in it.
+/// Number of keys that clients write in this bucket.
 const KEYS: usize = 3;
-/// Timeout of a deletion, interval of its checks, and interval of repeated requests to a member.
+/// A deletion times out after `DELETION_MS_MAX`. Its coordinator checks the progress every `TICK_MS`, and repeats a
+/// request to a member after `RETRY_INTERVAL_MS`.
 const DELETION_MS_MAX: u64 = 4_000;
 const TICK_MS: u64 = 40;
 const RETRY_INTERVAL_MS: u64 = 300;
@@ -60,9 +63,10 @@ pub struct Deletion {
     reports: BTreeMap<usize, WriteFreezeReport>,
     requested_ms: BTreeMap<usize, u64>,
     until_ms: u64,
-    /// The start count of the `DRIVER` node when the deletion began. A different count means that the node has crashed.
+    /// The crash count (`Node::life`) of the `DRIVER` node when the deletion began. A different count means that the
+    /// node has crashed since then.
     life: u32,
-    /// The catalog's write freeze: `None` before it is requested, `false` until it is committed.
+    /// Whether the catalog's write freeze is committed. `None` means that it has not been proposed yet.
     holds: Option<bool>,
     agreed: bool,
     /// The new home, if this is a move.
@@ -75,7 +79,7 @@ pub struct WriteFreezeJob {
     datacenter: usize,
     bucket: usize,
     left: BTreeSet<usize>,
-    /// Where to send the report: a datacenter, and the call.
+    /// The datacenter that receives the report, and the id of its call.
     requester: Option<(usize, u64)>,
 }
 
@@ -114,7 +118,9 @@ impl World {
         Ok(true)
     }
 
-    /// Begins the first phase, unless the bucket is not empty or a deletion is already in progress here.
+    /// Begins the first phase of a deletion or of a move of the home. The operation is refused if the `DRIVER` node is
+    /// down, or if this datacenter is already deleting or moving the bucket. A deletion is also refused if the bucket
+    /// has objects here.
     pub fn begin_deletion(&mut self, operation_index: usize) -> Checked {
         let operation = &self.operations[operation_index];
         let (datacenter, bucket) = (operation.datacenter, operation.key.0);
@@ -239,8 +245,9 @@ impl World {
                 }
             }
         }
-        // Request a new report from each member that lags. It may not have applied the deletes of its objects yet or,
-        // as the new home, the writes of the other members.
+        // Request a new report from each member that lags. In a deletion, a member lags if it still has objects, whose
+        // deletes it may not have applied yet. In a move, the new home lags if it has not applied all writes of the
+        // other members.
         let (partitions, is_careless) = (self.partitions, self.has_bug(ShellMistake::HomeMovesUnprepared));
         let Some(deletion) = self.deletions.get_mut(&call) else { return Ok(()) };
         let lagging: Vec<usize> = match home {
@@ -318,7 +325,8 @@ impl World {
         }
     }
 
-    /// A write freeze is committed in one partition. After the last one, the requester receives the report.
+    /// Handles the commit of a write freeze in one group. When all partitions have committed it, the requester receives
+    /// a report. A write freeze in the catalog is only recorded in its `Deletion`.
     pub fn write_freeze_applied(&mut self, place: Place, job: u64) -> Checked {
         let Some(found) = self.write_freeze_jobs.get_mut(&job) else { return Ok(()) };
         found.left.remove(&place.group);
@@ -357,8 +365,8 @@ impl World {
         }
     }
 
-    /// C4, freeze-bucket-everywhere: a deleted bucket has no objects in any datacenter; a deletion has seen every
-    /// acknowledged write.
+    /// C4, freeze-bucket-everywhere: checks that a deleted bucket has no objects in any datacenter. A remaining object
+    /// would mean that the deletion missed an acknowledged write.
     pub fn check_deleted_buckets(&mut self) -> Checked {
         if self.datacenters.iter().any(|datacenter| datacenter.restored) {
             return Ok(()); // a restore loses write freezes, so the rule can't hold

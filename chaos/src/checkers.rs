@@ -1,4 +1,5 @@
-//! The checks that run at every step. Commits and LIST results are compared with the oracle, and stamps with true time.
+//! The checks that run at every step. Commits and LIST results are compared with the oracle. Stamps are compared with
+//! true time.
 //!
 //! Invariant: the expected state comes from the oracle and from the requests, never from the state that is checked.
 
@@ -19,13 +20,13 @@ use crate::workload::etag_of;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// How far a stamp may be ahead of the most advanced clock that was accepted as correct. Three terms add up. A clock
-/// may jump by the skew limit. The clock bound on disk is half that limit ahead. A clock may differ from its peers by
-/// the limit.
+/// How far a stamp may be ahead of the most advanced clock that was accepted as correct. This is the sum of three
+/// terms, each based on the limit for clock skew. A clock may jump by the limit. The upper bound for stamps that a node
+/// stores on disk is ahead of its clock by half the limit. A clock may differ from its peers by the limit.
 const STAMP_AHEAD_MS_MAX: i64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT as i64 + CLOCK_SKEW_MS_MAX_DEFAULT as i64 / 2;
 
 impl World {
-    /// C11: a new stamp is within the permitted skew of its clock.
+    /// C11: a new stamp is at most `STAMP_AHEAD_MS_MAX` ahead of the most advanced clock that was accepted as correct.
     pub fn check_stamp(&mut self, stamp: Timestamp) -> Checked {
         self.tally.add("C11 stamp monotone and bounded", 1);
         let limit =
@@ -37,7 +38,8 @@ impl World {
         Ok(())
     }
 
-    /// C11: no stamp beyond the permitted skew is merged (promise 7).
+    /// C11: a stamp from another datacenter is merged only if it is at most the permitted skew ahead of the receiver's
+    /// clock (promise 7 in docs/rules.md).
     pub fn check_remote_stamp(&mut self, last: Option<Stamp>, wall: Timestamp) -> Checked {
         let Some(last) = last else { return Ok(()) };
         self.tally.add("C11 remote stamp within the skew", 1);
@@ -95,7 +97,8 @@ impl World {
         Ok(())
     }
 
-    /// A proposal was applied for the first time: compares its outcome with the oracle, and records it there.
+    /// Runs when a proposal is applied for the first time. Compares its outcome with the oracle, and records the
+    /// mutation in the oracle.
     pub fn record_commit(&mut self, place: Place, request: &Request, stamp: Stamp, outcome: &Outcome) -> Checked {
         let operation_index = request.operation_index;
         self.check_needles(place.datacenter, operation_index, outcome)?;
@@ -110,7 +113,8 @@ impl World {
             let what = format!("{stamp} is not above its chunks' stamp {}", request.seen);
             return Err(Violation::new("C11 (closed-before-watermark)", what));
         }
-        // A write freeze or a home in another datacenter refuses the operation before any condition is evaluated.
+        // If the bucket is frozen, or its home is another datacenter, the operation is refused before any condition is
+        // evaluated.
         let is_object = matches!(request.operation, IndexOperation::Put { .. } | IndexOperation::Delete { .. });
         match outcome {
             Outcome::Frozen if is_object && key.0 >= MORTAL => return Ok(()),

@@ -2,8 +2,8 @@
 //! delayed, so both datacenters have changed by the time it arrives. No row is ever corrupted, so no comparison may
 //! ever report a difference.
 //!
-//! Invariant: a comparison changes nothing. Runs that restore a disk are skipped: `World` makes no full copy, so a
-//! restored datacenter really does differ.
+//! Invariant: a comparison changes nothing. Comparisons stop once a datacenter's disks are restored. `World` makes no
+//! full copy, so the rows of a restored datacenter really do differ.
 
 use meridian_index::kv::MemoryKv;
 use meridian_index::{Comparison, ComparisonRequest, CopyPhase, Difference, queries, respond_to_comparison};
@@ -15,11 +15,12 @@ use crate::watermarks::PROBE_MS;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// Only one in this many probes sends a request. Requests are expensive, because each keeps a copy of the group's whole
-/// state until its reply arrives.
+/// A probe is the periodic check of the simulation (`World::probe`). Only one in this many probes sends a comparison
+/// request. Requests are expensive, because each keeps a copy of the group's whole state until its reply arrives.
 const PROBES_IN_REQUEST: u64 = 2;
 
-/// A comparison in progress, with the view and the request whose reply has not arrived yet.
+/// A comparison in progress. `sent` contains the request that waits for its reply, and a snapshot of the local rows
+/// from the time of that request.
 pub struct Comparing {
     here: usize,
     there: usize,
@@ -73,7 +74,8 @@ impl World {
         Comparing { here, there, group, comparison: Comparison::new(machine, self.plant()), sent: None }
     }
 
-    /// Like the production service, this skips partitions during a full copy.
+    /// Whether the two datacenters can be compared now. Both must be members, and no datacenter may have been restored.
+    /// As in production, a partition is skipped during a full copy.
     fn can_compare(&self, comparing: &Comparing) -> Checked<bool> {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
         for datacenter in [comparing.here, comparing.there].map(|one| &self.datacenters[one]) {
@@ -85,7 +87,8 @@ impl World {
         Ok(!is_restored)
     }
 
-    /// Processes the reply to the previous probe's request, and sends the next request. Returns false at the end.
+    /// Processes the reply to the previous probe's request, and sends the next request. Returns false when the
+    /// comparison is complete.
     fn compare_on(&mut self, comparing: &mut Comparing) -> Checked<bool> {
         if let Some((view, request)) = comparing.sent.take() {
             self.take_reply(comparing, &view, &request)?;
@@ -96,7 +99,7 @@ impl World {
         Ok(comparing.sent.is_some())
     }
 
-    /// The other datacenter replies from its present state.
+    /// Computes the other datacenter's reply from its current rows, and fails if the comparison finds a difference.
     fn take_reply(&self, comparing: &mut Comparing, view: &MemoryKv, request: &ComparisonRequest) -> Checked {
         let Comparing { here, there, group, comparison, .. } = comparing;
         let responder = &self.datacenters[*there].groups[*group];

@@ -47,7 +47,8 @@ pub struct Datacenter {
     pub restored: bool,
     /// The members that this datacenter knows; empty while it is not a member itself.
     pub members: Vec<DatacenterId>,
-    /// When the datacenter joined. It accepts no client operations until it has all writes from before that time.
+    /// When the datacenter joined. It accepts no client operations until it has all writes from before that time. The
+    /// field is then reset to `None`.
     pub joined_at: Option<Timestamp>,
     /// The stable times of all members, as far as this datacenter knows them.
     pub stable: StableView<Sown>,
@@ -56,12 +57,12 @@ pub struct Datacenter {
 
 /// A datacenter's state for one other datacenter.
 pub struct Source {
-    /// By group.
+    /// The metadata streams from this source, indexed by group.
     pub lanes: Vec<Lane>,
     pub watermark: DataWatermark<Sown>,
     /// The last reported watermarks: for metadata (W_meta), and for metadata with its bytes (W_data).
     pub reported: (Timestamp, Timestamp),
-    /// The pending call for volumes, and its timeout.
+    /// The id of the pending request for the source's volume report, and the time at which it times out.
     pub volumes_call: Option<(u64, u64)>,
 }
 
@@ -69,11 +70,11 @@ pub struct Source {
 #[derive(Default)]
 pub struct Lane {
     pub stream: Stream,
-    /// The pending pull.
+    /// The call id of the pending pull.
     pub call: Option<u64>,
     /// The datacenter that the last pull was sent to, if it was not the source.
     pub relay: Option<usize>,
-    /// Whether the log is pulled from another member, because the source does not respond.
+    /// Decides whether to pull the log from another member because the source does not respond.
     pub choice: RelayChoice,
 }
 

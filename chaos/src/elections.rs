@@ -14,7 +14,8 @@ use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS, NODES};
 
 impl World {
-    /// A group loses its leader, by a crash or by a transfer. Any prefix of its uncommitted entries may survive.
+    /// Removes a group's leader, as after a crash or a transfer of leadership. Any prefix of the group's uncommitted
+    /// entries may survive.
     pub fn lose_leader(&mut self, place: Place) -> Checked {
         let uncommitted = self.group(place).uncommitted();
         let kept = self.rng.index(uncommitted + 1);
@@ -58,7 +59,8 @@ impl World {
         Ok(())
     }
 
-    /// A node becomes the leader: it commits the entries of its predecessor, and only then serves (stamps-only-rise).
+    /// Makes a live node the leader. It commits the entries of its predecessor before it serves requests
+    /// (stamps-only-rise).
     pub fn elect(&mut self, place: Place, term: u64) -> Checked {
         let group = self.group(place);
         if group.term != term || group.leader.is_some() {
@@ -82,7 +84,8 @@ impl World {
         self.pump(place)
     }
 
-    /// Closes groups, volumes and the registry, so that an idle datacenter does not appear to lag.
+    /// Advances the closed timestamps of the groups, the volumes and the volume registry, so that an idle datacenter
+    /// does not appear to lag.
     pub fn close_tick(&mut self, datacenter: usize) {
         let after_ms = self.rng.between(900, 1500);
         self.schedule(after_ms, Event::CloseTick { datacenter });
@@ -93,10 +96,13 @@ impl World {
         }
     }
 
-    /// Closes a node's volumes at a new stamp from its clock, and retries later if the clock must wait. With `whole`,
-    /// also closes the registry and all groups. A volume is closed only at a stamp of its own node. After a restart,
-    /// that node's clock is only guaranteed to be above its own earlier stamps, so it could issue a stamp below one of
-    /// another node.
+    /// Advances the closed timestamps of the volumes whose primary is `node` to a new stamp from that node's clock.
+    /// Retries later if the clock must wait. With `whole`, also advances the closed timestamps of the registry and all
+    /// groups.
+    ///
+    /// A volume's closed timestamp must come from its primary. After a restart, the primary's stamps are only
+    /// guaranteed to be above its own earlier stamps. They could be below a closed timestamp that came from another
+    /// node.
     pub fn close(&mut self, datacenter: usize, node: usize, whole: bool) {
         if !self.datacenters[datacenter].nodes[node].alive {
             return;

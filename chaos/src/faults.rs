@@ -1,6 +1,6 @@
 //! Faults of links, power, clocks and disks. Their kind, place, time and duration are drawn at the start of a run.
 //!
-//! Invariants: every fault of a run has ended when the healed phase begins; the effect of a fault is undone once.
+//! Invariants: every fault of a run has ended when the healed phase begins; the effect of a fault is undone only once.
 
 use crate::datacenter::{Place, SYNC_MS_MAX};
 use crate::run::SAFETY_MS;
@@ -9,16 +9,17 @@ use crate::{Checked, DATACENTERS, NODES};
 
 /// Number of faults in a run: minimum and maximum.
 const FAULTS_PER_RUN: (u64, u64) = (8, 13);
-/// Some faults are postponed until there is a mutation to interrupt. No fault is postponed during this last period
-/// before the healed phase.
+/// Some faults are postponed until there is a mutation to interrupt. During this many milliseconds before the healed
+/// phase, faults are no longer postponed.
 const LAST_STRIKE_MS: u64 = 600;
-/// Duration of a fault.
+/// Duration of a fault: minimum and maximum.
 const DURATION_MS: (u64, u64) = (300, 4_000);
 /// Probability, per thousand, that one of a datacenter's disks is wiped during a run.
 const WIPED_PER_MILLE: u64 = 250;
 /// Number of volumes in each datacenter that are sealed while they accept appends.
 const SEALED_UNDER_LOAD: u64 = 2;
-/// Probability, per thousand, that a crash with no mutation to interrupt is postponed by another millisecond.
+/// Probability, per thousand, that a crash or leader change is postponed by another millisecond if no mutation is in
+/// progress.
 const WAITING_PER_MILLE: u64 = 980;
 
 #[derive(Debug, Clone)]
@@ -90,7 +91,8 @@ impl World {
             self.schedule(copied_ms, Event::Fault(Fault::CopyDisks { datacenter }));
             self.schedule(restored_ms, Event::Fault(Fault::RestoreDisks { datacenter }));
         }
-        // At most one disk per datacenter is wiped. Two wiped disks would be two simultaneous failures.
+        // At most one disk per datacenter is wiped. A volume has at most two replicas there, so it can't survive the
+        // loss of two disks.
         for datacenter in 0..DATACENTERS {
             if self.rng.chance(WIPED_PER_MILLE) {
                 let node = self.rng.index(NODES);
@@ -105,7 +107,8 @@ impl World {
         self.schedule(SAFETY_MS, Event::Fault(Fault::Heal));
     }
 
-    /// Draws a random fault. `number` is its index in the run, which gives each clock jump a different size.
+    /// Draws a random fault. `number` is the fault's index in the run. It is used to give each clock jump a different
+    /// size.
     fn draw_fault(&mut self, number: u64) -> Fault {
         let (datacenter, node) = (self.rng.index(DATACENTERS), self.rng.index(NODES));
         let other = (datacenter + 1 + self.rng.index(DATACENTERS - 1)) % DATACENTERS;

@@ -1,6 +1,6 @@
 //! Simulates one partition of a cluster in which a datacenter is destroyed and then forgotten (permanently removed). It
-//! tests how the survivors agree on what is left (`meridian_replicator::Survivors`), and how keys with lost bytes fall
-//! back to older versions (`meridian_index::lost_versions`, `Operation::FallBack`).
+//! tests how the survivors agree on which of its data remains (`meridian_replicator::Survivors`), and how keys with
+//! lost bytes fall back to older versions (`meridian_index::lost_versions`, `Operation::FallBack`).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter writes
 //! to one volume. Each survivor has a prefix of that volume as a mirror, and a part of the first datacenter's log. Then
@@ -56,16 +56,16 @@ struct Write {
     number: Option<u64>,
     /// The write's position in the log of the datacenter that accepted it.
     sequence: Sequence,
-    /// The end of its bytes in the lost datacenter's volume; 0 for none.
+    /// The end offset of the write's bytes in the lost datacenter's volume, or 0 if it has no bytes there.
     end: u64,
 }
 
 struct World {
     plant: Sown,
     sites: Vec<Site>,
-    /// By key.
+    /// All writes and deletes, by the number of their key.
     writes: BTreeMap<u64, Vec<Write>>,
-    /// The end of the lost datacenter's volume.
+    /// The length of the lost datacenter's volume.
     end: u64,
     now: u64,
     numbers: u64,
@@ -185,7 +185,7 @@ impl World {
         Ok(ChunkRef { fid, whole_before: 0, length: SIZE as u32, end_offset, stamp: Timestamp::from_raw(self.now) })
     }
 
-    /// Returns the stamp if anything was changed.
+    /// Applies an operation in the datacenter `at`. Returns its stamp, or `None` if nothing was changed.
     fn propose(&mut self, at: usize, operation: Operation) -> Checked<Option<Stamp>> {
         self.numbers += 1;
         let (now, mut request) = (Timestamp::from_raw(self.now << 8), [0; 16]);
@@ -223,7 +223,8 @@ impl World {
         }
     }
 
-    /// The first datacenter is destroyed. The survivors' final state is compared with all writes.
+    /// Destroys and forgets the first datacenter. Then checks that each key shows its newest complete write in every
+    /// survivor.
     fn forget(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (lost, volume) = (self.sites[LOST].id, self.volume()?);
         let mut expected = self.expected()?;
@@ -275,7 +276,7 @@ impl World {
         Ok(())
     }
 
-    /// Replaces the versions whose bytes no survivor has reported.
+    /// Finds the versions whose bytes are in no survivor's mirror, and makes their keys fall back to older versions.
     fn fall_back(&mut self, at: usize, survivors: &Survivors, tally: &mut Tally) -> Checked {
         let (volume, lengths) = (self.volume()?, survivors.volume_lengths());
         let left = lengths.get(&volume).copied().unwrap_or(0);
@@ -288,7 +289,8 @@ impl World {
         Ok(())
     }
 
-    /// The newest complete write of each key that any survivor has; `None` for a delete.
+    /// The expected write of each key: the newest one whose log entry and bytes have both survived. The value is `None`
+    /// if that write is a delete, or if no write has survived.
     fn expected(&self) -> Checked<BTreeMap<u64, Option<u64>>> {
         let (lost, survivors) = (self.sites[LOST].id, &self.sites[1..]);
         let mirror = survivors.iter().map(|site| site.mirror).max().unwrap_or(0);

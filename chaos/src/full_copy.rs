@@ -1,6 +1,6 @@
-//! Simulates one partition of datacenters that join, lose their disks, or are unreachable for longer than the logs are
-//! retained. It tests the production code for full copies (`meridian_replicator::PartitionCopy`, `Command::Adopt`),
-//! stable times and log trimming.
+//! Simulates one partition of a cluster in which datacenters join, lose their disks, or are unreachable for longer than
+//! the logs are retained. It tests the production code for full copies (`meridian_replicator::PartitionCopy`,
+//! `Command::Adopt`), stable times and log trimming.
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. There are three datacenters,
 //! and the faults affect the third one. A full copy makes one remote call per step, so any other event can happen
@@ -38,7 +38,7 @@ const TAGS_PER_MILLE: u64 = 250;
 const BUCKET: BucketId = BucketId([7; 16]);
 /// The datacenter that the faults affect.
 const THIRD: usize = 2;
-/// Bytes of rows in a part.
+/// Size of one part of a full copy, in bytes of rows.
 const PART_SIZE: usize = 300;
 
 struct Site {
@@ -47,8 +47,9 @@ struct Site {
     kv: MemoryKv,
     view: StableView<Sown>,
     copy: Option<Copying>,
-    /// The member whose log was trimmed past the local cursor. As in production, a full copy reads from that member
-    /// first. Otherwise two members that miss the same entries would copy from each other forever.
+    /// The member that has trimmed log entries which this datacenter has not applied yet. As in production, a full copy
+    /// reads from that member first. Otherwise two members that are missing the same entries would copy from each other
+    /// forever.
     outdated_by: Option<DatacenterId>,
 }
 
@@ -63,7 +64,7 @@ struct Copying {
 struct World {
     plant: Sown,
     sites: Vec<Site>,
-    /// The winner of each key: its stamp, and whether an object exists.
+    /// The newest write or delete of each key: its stamp, and `true` if it is a write.
     winners: BTreeMap<u64, (Stamp, bool)>,
     /// Links to the third datacenter are cut.
     is_away: bool,
@@ -280,7 +281,7 @@ impl World {
         Ok(())
     }
 
-    /// Commits the stable times, and trims the log entries that they release.
+    /// Commits the stable times, and trims the log entries that every member has applied according to these times.
     fn release(&mut self, at: usize, tally: &mut Tally) -> Checked {
         let members = self.members();
         let site = &mut self.sites[at];
@@ -307,11 +308,11 @@ impl World {
         Ok(())
     }
 
-    /// The third datacenter is added. The other members learn of it one after the other, here in index order.
+    /// The third datacenter is added. The first datacenter learns of it immediately, and the second one later.
     fn join(&mut self, tally: &mut Tally) -> Checked {
         (self.is_absent, self.is_away) = (false, false);
         let new = self.sites[THIRD].id;
-        // The second datacenter learns of the new member only from its `RequestCount` request.
+        // The second datacenter learns of the new member only when the new member sends it `RequestCount`.
         self.sites[0].view.add_member(new);
         self.begin(THIRD, CopyReason::Joining)?;
         tally.add("copy: a datacenter joins", 1);
@@ -357,7 +358,8 @@ impl World {
         Ok(())
     }
 
-    /// Performs one step of a datacenter's copy. A copy begins if a log was cut or the process has restarted.
+    /// Performs one step of a datacenter's full copy. If no copy is running, resumes a copy that a restart has
+    /// interrupted, or begins a new one if a member has trimmed log entries that this datacenter needs.
     fn copy(&mut self, at: usize, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let Some(mut copying) = self.sites[at].copy.take() else {
             let row = self.sites[at].copy_row()?.filter(|row| row.phase != CopyPhase::Done);
@@ -482,7 +484,7 @@ impl World {
         })
     }
 
-    /// Without faults, all writes must reach all datacenters, and every tombstone must be removed.
+    /// Ends all faults. All writes must then reach all datacenters, and every tombstone must be removed.
     fn heal(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         self.is_away = false;
         if self.is_absent {
@@ -506,7 +508,7 @@ impl World {
         Err(Violation::new("C8", "a copy did not finish or tombstones remain after all faults ended".to_owned()))
     }
 
-    /// Whether nothing is left to be copied, and no tombstone is kept.
+    /// Whether all full copies are complete, every datacenter has applied all logs, and all tombstones are removed.
     fn is_whole(&self) -> Checked<bool> {
         for site in &self.sites {
             let copies = site.outdated_by.is_some() || site.copy_row()?.is_some_and(|row| row.phase != CopyPhase::Done);

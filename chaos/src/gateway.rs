@@ -1,7 +1,8 @@
-//! The work of gateways besides proposing: append needles to volumes, read, and merge the partitions' pages of a LIST.
+//! Simulates the gateways, which serve client requests. They append needles to volumes, read objects, and merge the
+//! partitions' pages of a LIST. Proposals are in `proposer`.
 //!
 //! Invariants: the primary of a volume stamps each needle above the volume's closed timestamp
-//! (closed-before-watermark). A volume accepts no append before the registry contains it. A page of LIST is merged from
+//! (closed-before-watermark). A volume is added to the registry before its first append. A page of LIST is merged from
 //! all partitions (listing-complete-or-error).
 
 use std::collections::BTreeMap;
@@ -22,9 +23,9 @@ use crate::{Checked, DATACENTERS, NODES, Violation};
 const OPEN_VOLUMES: usize = 2;
 /// Probability, per thousand, that a volume has a second replica in its datacenter.
 const REPLICATED_PER_MILLE: u64 = 500;
-/// Delay before a primary without free capacity is tried again.
+/// Delay before an append is retried if the volume's primary is busy.
 const REPLICA_BUSY_MS: u64 = 3;
-/// Maximum time that a needle waits for its stamp.
+/// An append is refused if the clock must wait longer than this before it can issue a stamp.
 const NEEDLE_WAIT_MS_MAX: u64 = 1_000;
 
 impl World {
@@ -111,7 +112,7 @@ impl World {
         Ok(Some(id))
     }
 
-    /// A sync has ended; the needle is durable unless its node crashed meanwhile.
+    /// Handles the end of a needle's sync. The needle is durable, unless its node has crashed meanwhile.
     pub fn needle_synced(
         &mut self,
         datacenter: usize,
@@ -135,7 +136,7 @@ impl World {
         Ok(())
     }
 
-    /// A GET must return what the oracle expects.
+    /// Reads a random key, and checks the result against the oracle.
     pub fn get(&mut self, datacenter: usize) -> Checked {
         let key = (usize::from(self.rng.chance(150)), self.rng.index(self.keys.len()));
         self.check_rows(datacenter, &[key])
@@ -146,7 +147,7 @@ impl World {
         usize::from(meridian_types::partition_of(self.buckets[bucket].id, &self.keys[key], partitions).0)
     }
 
-    /// A LIST over all its pages must return what the oracle expects.
+    /// Reads all pages of a random LIST, and checks the result against the oracle.
     pub fn list(&mut self, datacenter: usize) -> Checked {
         let bucket = usize::from(self.rng.chance(200));
         let prefix = ["", "", "", "a", "a/", "c/", "zz"][self.rng.index(7)];
@@ -156,7 +157,7 @@ impl World {
         self.check_list(datacenter, bucket, (prefix, delimiter), listed)
     }
 
-    /// All items of a LIST: keys with their ETags, common prefixes without.
+    /// Returns the items of all pages of a LIST. A key comes with its ETag, and a common prefix with `None`.
     pub fn list_all(
         &self,
         datacenter: usize,
@@ -205,5 +206,5 @@ impl World {
     }
 }
 
-/// A needle that is not synced yet: where it starts, and its stamp.
+/// The start offset and the stamp of a needle that is not synced yet.
 pub type PendingNeedle = (u64, Timestamp);

@@ -1,5 +1,5 @@
-//! A model of a raft group around the shipped state machine: a log with an uncommitted suffix, one applied state, a
-//! leader. Elections are in `elections`. Proposals and their responses are in `proposer`.
+//! A model of a raft group around the production state machine. It has a log with an uncommitted suffix, one applied
+//! state, and a leader. Elections are in `elections`. Proposals and their responses are in `proposer`.
 //!
 //! The replicas of a group apply the same commands, so one state represents all of them. Invariants: every acknowledged
 //! command is committed and survives every crash. An arbitrary prefix of the uncommitted commands survives a crash, as
@@ -35,11 +35,12 @@ pub struct Request {
 pub struct Proposed {
     pub request: Request,
     pub stamp: Stamp,
-    /// A client waits for the outcome; false once the leader that accepted the proposal is gone.
+    /// Whether a client waits for the outcome. This becomes false when the leader that accepted the proposal is lost.
     pub awaited: bool,
 }
 
-/// The content of a command in the log, for the waiting client and for the oracle.
+/// Describes a command in the log. When the command is applied, this is used to respond to the waiting client and to
+/// update the oracle.
 #[derive(Debug)]
 pub enum Carries {
     Local(Vec<Proposed>),
@@ -78,7 +79,7 @@ pub struct Group {
     pub kv: MemoryKv,
     /// All commands since the snapshot.
     pub log: VecDeque<Slot>,
-    /// Number of commands before the first one in the log.
+    /// Number of commands that precede `log`. This is also the index of its first command.
     pub base: u64,
     /// Number of applied commands in the log.
     pub applied: usize,
@@ -131,8 +132,8 @@ impl Group {
         Ok(Some((carries, response)))
     }
 
-    /// The leader is gone. The first `kept` uncommitted commands survive and will be applied. Returns the contents of
-    /// the other commands.
+    /// Truncates the log after the leader is lost. The first `kept` uncommitted commands survive and will be applied.
+    /// Returns the descriptions of the removed commands.
     pub fn cut_suffix(&mut self, kept: usize) -> Vec<Carries> {
         let lost = self.log.split_off(self.log.len().min(self.applied + kept));
         lost.into_iter().map(|slot| slot.carries).collect()

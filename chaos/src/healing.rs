@@ -20,12 +20,12 @@ use crate::workload::{Kind, State};
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS, NODES, Violation};
 
-/// The time in which a run must converge after the last fault. It covers the longest hold of a stream, the largest
-/// clock offset, and a margin.
+/// The time in which a run must converge after the last fault. It covers the longest time for which a stream is held,
+/// the largest clock offset, and a margin.
 pub const LIVENESS_MS_MAX: u64 = 30_000;
 
-/// A run ends when everything that was written at least this long before the heal has settled. Waiting for later writes
-/// would run the same code and only make each run longer.
+/// A run can end when the stable time `settled` has passed all writes that were made at least this long before the
+/// healed phase. Waiting for later writes would test the same code and only make each run longer.
 const SETTLED_BEFORE_HEAL_MS: u64 = 2_000;
 
 impl World {
@@ -41,7 +41,8 @@ impl World {
         }
     }
 
-    /// Whether the run is over: each datacenter has acknowledged one more write, and everything is fully replicated.
+    /// Whether the run is over: each datacenter has acknowledged a write that began in the healed phase, and everything
+    /// is fully replicated.
     pub fn has_converged(&mut self) -> Checked<bool> {
         let Some(healed_at_ms) = self.healed_at_ms else { return Ok(false) };
         let mut acknowledged = 0;
@@ -64,7 +65,7 @@ impl World {
         Ok(self.lag(healed_at_ms)?.is_none())
     }
 
-    /// Describes something that is not fully replicated yet.
+    /// Describes the first thing found that is not fully replicated yet. Returns `None` if nothing lags.
     pub fn lag(&self, healed_at_ms: u64) -> Checked<Option<String>> {
         let healed = Timestamp::from_unix_ms(crate::node::START_UNIX_MS + healed_at_ms);
         for datacenter in 0..DATACENTERS {
@@ -84,7 +85,7 @@ impl World {
                     }
                 }
                 if self.datacenters[source].restored {
-                    continue; // its volumes may be shorter than their mirrors; the watermark then rightly stops
+                    continue; // restored volumes may be shorter than their mirrors, which stops the watermark
                 }
                 let watermark = &self.datacenters[datacenter].sources[source].watermark;
                 if watermark.value() < healed {
@@ -114,7 +115,7 @@ impl World {
         Ok(None)
     }
 
-    /// rollback-detected: the source was rolled back, and this stream has detected it.
+    /// Whether the source's disks were restored, and this stream has detected that and stopped (rollback-detected).
     fn is_held_after_restore(&self, datacenter: usize, source: usize, group: usize) -> bool {
         let state = self.datacenters[datacenter].sources[source].lanes[group].stream.state();
         let is_held = matches!(
@@ -152,8 +153,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the source's log has the same hash as each stream at that stream's position. Held streams are
-    /// skipped.
+    /// Checks that the hash in each stream's cursor equals the hash of the source's log entry at that position. Streams
+    /// that are held after a restore are skipped.
     fn check_histories(&mut self) -> Checked {
         for datacenter in 0..DATACENTERS {
             for source in (0..DATACENTERS).filter(|source| *source != datacenter) {
@@ -181,8 +182,9 @@ impl World {
 
     fn check_conflicts(&mut self) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
-        // A datacenter that joined late reads old logs. Tag entries in these logs repeat writes whose cursors were
-        // released before it joined, so its conflicts are not checked.
+        // The conflicts of a datacenter that joined late are not checked, because it reads old logs. In these logs, an
+        // entry that sets tags repeats the tagged write, and the log position of that write may have been released
+        // before the datacenter joined.
         let reads_old_logs = |datacenter: &usize| *datacenter == JOINING && self.joins_late();
         let datacenters: Vec<usize> = (0..DATACENTERS).filter(|datacenter| !reads_old_logs(datacenter)).collect();
         for datacenter in datacenters {
@@ -257,7 +259,8 @@ impl World {
         Ok(print)
     }
 
-    /// C2: no acknowledged write is newer than the current row of its key, and no refused write was committed.
+    /// C2: the current row of each key is at least as new as every acknowledged write of that key, and no refused write
+    /// was committed.
     fn check_winners(&mut self, datacenter: usize) -> Checked {
         for (operation_index, operation) in self.operations.iter().enumerate() {
             let has_happened = self.oracle.commits.contains_key(&operation_index);

@@ -6,8 +6,8 @@
 //! bucket, wherever its home is.
 //!
 //! Invariants: a move is proposed only when every datacenter has committed its write freeze, and the new home has
-//! applied all logs up to their write freezes. The command that lifts a write freeze also sets the home from the
-//! catalog.
+//! applied each datacenter's logs up to that datacenter's write freeze. In a partition, one command lifts the write
+//! freeze and sets the home that the catalog has recorded.
 
 use std::collections::BTreeMap;
 
@@ -27,13 +27,13 @@ use crate::{Checked, DATACENTERS, Violation};
 /// The bucket's index in the world, and its name.
 pub const HOMELY: usize = MORTAL + INCARNATIONS as usize;
 pub const HOMELY_NAME: &str = "delta";
-/// Number of keys that are written in it.
+/// Number of keys that clients write in this bucket.
 const KEYS: usize = 3;
 
 /// The writes that any datacenter has accepted in the bucket.
 #[derive(Debug, Default)]
 pub struct Homes {
-    /// The bucket has had a home.
+    /// Whether a home has been committed for the bucket. Until then, every datacenter accepts its writes.
     settled: bool,
     /// The greatest accepted stamp of each key.
     taken: BTreeMap<KeyIndex, Stamp>,
@@ -71,7 +71,7 @@ impl World {
         }
     }
 
-    /// A home was committed in a catalog: from now on only one datacenter accepts the bucket's writes.
+    /// Records that a home was committed in a catalog. From now on, only one datacenter accepts the bucket's writes.
     pub fn home_committed(&mut self) {
         self.homes.settled = true;
         self.tally.add("… homes moved", 1);

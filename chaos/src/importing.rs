@@ -3,9 +3,9 @@
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter imports
 //! each key repeatedly, as the passes of an import do, and the source changes meanwhile. Logs are exchanged late and in
-//! pieces, so that the import does not know what clients do elsewhere. At the end, the import removes the delete
-//! markers that kept it from restoring deleted keys. Even then, some client writes may not have reached the importing
-//! datacenter.
+//! pieces, so that the import does not know what clients do elsewhere. A client's delete leaves a delete marker, which
+//! prevents the import from storing the key again. At the end, the import removes these markers. At that time, some
+//! client writes may still be missing in the importing datacenter.
 //!
 //! Invariant: a key shows the last write or delete of a client, regardless of what is imported and in which order. Only
 //! keys that no client has touched show the source's version.
@@ -43,9 +43,9 @@ struct Site {
 
 struct World {
     sites: Vec<Site>,
-    /// The last write or delete of a client by key: its stamp, and the size of the object.
+    /// For each key, the last write or delete by a client: its stamp, and the size of the object (`None` for a delete).
     clients: BTreeMap<u64, (Stamp, Option<u64>)>,
-    /// The size of the object that the import stored last.
+    /// For each key, the size of the object that the import stored last.
     imported: BTreeMap<u64, u64>,
     now: u64,
     numbers: u64,
@@ -109,7 +109,8 @@ impl World {
         }
     }
 
-    /// A client writes or deletes, in the mode that gateways use for a bucket without versions while it is imported.
+    /// A client writes or deletes a key. It uses `VersionMode::Suspended`, as gateways do for a bucket without
+    /// versioning while the bucket is being imported.
     fn write(&mut self, at: usize, rng: &mut Rng) -> Checked {
         let (name, size) = (rng.below(KEYS), 1000 + self.numbers);
         let (bucket, key, mode, condition) = (BUCKET, key(name)?, VersionMode::Suspended, Condition::None);
@@ -206,7 +207,7 @@ impl World {
         }
     }
 
-    /// The import ends, and all logs arrive everywhere. Then every datacenter shows the clients' last writes.
+    /// The import ends, and all logs arrive everywhere. Then every datacenter must show the clients' last writes.
     fn check(&mut self, tally: &mut Tally) -> Checked {
         for name in 0..KEYS {
             self.withdraw(name, |kind| *kind == VersionKind::DeleteMarker, tally)?;

@@ -2,8 +2,8 @@
 //! lost (freeze-bucket-everywhere). A write freeze blocks writes to a bucket during one attempt to delete the bucket or
 //! to move its home. This is the simulation's counterpart of `left_write_freezes` in `node/object`.
 //!
-//! Invariants: an attempt is over once its catalog's write freeze is lifted, and only the coordinating datacenter
-//! reports this. After all faults have ended, only deleted buckets have write freezes.
+//! Invariants: an attempt is over once its write freeze is lifted in the catalog of the coordinating datacenter. Only
+//! that datacenter reports the outcome. After all faults have ended, only deleted buckets have write freezes.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::proposer::unreadable;
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS};
 
-/// Interval between two checks of a datacenter.
+/// Interval at which each datacenter checks its write freezes: minimum and maximum.
 const TICK_MS: (u64, u64) = (80, 250);
 /// Probability, per thousand checks, that an attempt with a live but slow coordinator is abandoned.
 const HASTY_PER_MILLE: u64 = 20;
@@ -132,7 +132,8 @@ impl World {
         queries::is_deleted(catalog, self.buckets[bucket].id).map_err(unreadable)
     }
 
-    /// The attempts that hold open write freezes in a group, if it has a leader.
+    /// The open write freezes of a group, as pairs of bucket and attempt. A write freeze is open until it is lifted or
+    /// its bucket is known to be deleted. The list is empty if the group has no leader.
     fn write_freezes_of(&self, datacenter: usize, group: usize) -> Checked<Vec<(usize, WriteFreezeAttempt)>> {
         let subject = &self.datacenters[datacenter].groups[group];
         if subject.leader.is_none() {

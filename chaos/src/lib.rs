@@ -1,8 +1,9 @@
 //! Fault injection: a deterministic simulation of a cluster, and [`link_proxy`] for tests of real processes.
 //!
 //! The simulation (`run_seed`) has three datacenters, each with the production ("shipped") state machines, streams,
-//! watermarks and clock guards. Around them are models of raft, volumes, disks, clocks and links that fail, and clients
-//! whose every operation is recorded and checked. C2 to C12 name the checkers, as `Tally` prints them.
+//! watermarks and clock guards. Raft, volumes, disks, clocks and links are replaced by models that can fail. Every
+//! operation of the simulated clients is recorded and checked against the oracle, an independent model of the expected
+//! state. The checkers have names from C2 to C13, which also appear in the output of `Tally`.
 //!
 //! ```text
 //!   workload ─▶ proposer ─▶ group (meridian-index) ─▶ metadata lane (meridian-replicator) ─▶ group of a peer
@@ -11,7 +12,7 @@
 //! ```
 //!
 //! The simulation does not run the I/O code (the shells) of `node/`. It has its own shells, which are small enough to
-//! review against docs/rules.md. It uses no clock, files or entropy (only the proxy does), and processes one event at a
+//! review against docs/rules.md. Unlike the proxy, it uses no real clock, files or entropy. It processes one event at a
 //! time in one thread.
 //!
 //! Invariants: a seed determines everything, so a failure can be repeated; the oracle learns only from proposals and

@@ -2,9 +2,9 @@
 //! time.
 //!
 //! A proxy sits between one node and one address of another node. The first node is configured with the proxy's address
-//! in place of the real one. Each accepted connection gets its own connection to the target. Both directions can be
-//! changed separately. The proxy handles only TCP, so TLS passes through unchanged. It needs no privileges. It neither
-//! loses nor reorders single packets: TCP would hide that, and the simulation covers it.
+//! in place of the real one. Each accepted connection gets its own connection to the target. Each direction has its own
+//! settings. The proxy handles only TCP, so TLS passes through unchanged. It needs no privileges. It neither loses nor
+//! reorders single packets: TCP would hide that, and the simulation covers it.
 //!
 //! ```text
 //!   client ──▶ [ take ─▶ pieces, due ─▶ flow? ─▶ pace ─▶ deliver ] ──▶ target      forward
@@ -12,9 +12,9 @@
 //! ```
 //!
 //! Invariants: a direction of a connection buffers at most `BUFFER_SIZE_MAX` bytes, and a proxy has at most
-//! `CONNECTIONS_MAX` connections. Bytes are never reordered or changed, and nothing is delivered after lost bytes. No
-//! connection is established while a direction is cut, because TCP's handshake needs both directions. Dropping the
-//! proxy ends everything that it started.
+//! `CONNECTIONS_MAX` connections. Bytes are never reordered or changed, and once bytes of a connection are lost, no
+//! later bytes are delivered in that direction. No connection is established while a direction is cut, because TCP's
+//! handshake needs both directions. Dropping the proxy ends everything that it started.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -44,9 +44,11 @@ use pump::{Broken, Pump};
 /// Maximum bytes in transit in one direction of one connection. This is enough to fill a 50 Mbit/s link with a delay of
 /// 150 ms.
 pub const BUFFER_SIZE_MAX: usize = 1 << 20;
-/// Maximum connections of one proxy, including those in a blackhole. Further connections wait without being accepted.
+/// Maximum connections of one proxy, including those that were accepted after `LinkControl::blackhole` and never get a
+/// response. Further connections wait without being accepted.
 pub const CONNECTIONS_MAX: usize = 1024;
-/// Maximum bytes that a client may send before its connection is established; the rest waits in its socket.
+/// Maximum bytes that the proxy reads from a client before the connection to the target is established. Further bytes
+/// wait in the socket.
 const EARLY_SIZE_MAX: usize = 16 << 10;
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
@@ -211,7 +213,7 @@ async fn establish(client: &mut TcpStream, link: &Link, mut settings: watch::Rec
     }
 }
 
-/// Reads available bytes; loses none if it is cancelled.
+/// Reads the available bytes. No bytes are lost if the future is cancelled.
 async fn read_some(stream: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
     loop {
         stream.ready(Interest::READABLE).await?;

@@ -1,9 +1,9 @@
-//! Simulates a datacenter that is destroyed while its links to two destinations stall. It tests the production rule for
-//! loss budgets (`meridian_replicator::LossBudget`, `loss-within-budget`). A loss budget limits the time span of
-//! acknowledged writes that may be lost with a datacenter.
+//! Simulates a datacenter that is destroyed while its links to two other datacenters (the destinations) stall from time
+//! to time. It tests the production rule for loss budgets (`meridian_replicator::LossBudget`, `loss-within-budget`). A
+//! loss budget limits the time span of acknowledged writes that may be lost with a datacenter.
 //!
-//! This is a small simulation, separate from `World`. Each seed runs several instances of it. A destination has
-//! everything up to the last moment at which its link worked, and reports only over a working link.
+//! This is a small simulation, separate from `World`. Each seed runs several instances of it. A destination has all
+//! writes up to the last moment at which its link worked. It reports its progress only while the link works.
 
 use meridian_replicator::{Acknowledgement, KnownCopy, LossBudget, WhenUnreachable};
 use meridian_types::Timestamp;

@@ -17,7 +17,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Number of booting datacenters per seed, of clusters per seed whose exposure is checked, and of steps per cluster.
+/// Each seed boots `BOOTS` datacenters, and checks the exposure of `CLUSTERS` clusters for `STEPS` steps each.
 const BOOTS: u32 = 40;
 const CLUSTERS: u32 = 10;
 const STEPS: u32 = 60;
@@ -69,7 +69,7 @@ struct Write {
     sequence: u64,
     /// The datacenters that have to mirror the byte.
     mirrors: BTreeSet<usize>,
-    /// The datacenters that have the row, and those that have the byte.
+    /// The datacenters that have the row (`rows`) and the byte (`bytes`).
     rows: BTreeSet<usize>,
     bytes: BTreeSet<usize>,
 }
@@ -90,9 +90,10 @@ struct Cluster {
     /// The number of mirrors of each volume.
     mirrors: usize,
     writes: Vec<Write>,
-    /// Datacenters that are recovering their data, and whether their volumes are registered again.
+    /// The datacenters that have lost their disks and are recovering their data. The value is true once the datacenter
+    /// has registered its volumes again.
     lost: BTreeMap<usize, bool>,
-    /// An older report of each datacenter, which `check_old_report` uses as its last report before it went silent.
+    /// An older report of each datacenter. `check_old_report` assumes that the datacenter has not reported since then.
     reported: BTreeMap<usize, HoldingReport>,
 }
 
@@ -136,7 +137,8 @@ impl Cluster {
         self.writes.push(Write { owner, sequence, mirrors, rows, bytes });
     }
 
-    /// A write is lost unless another datacenter has both its row and its byte. Its log is truncated at that write.
+    /// Erases all data of a datacenter. A write survives only if another datacenter has both its row and its byte. Each
+    /// log is truncated before its first lost write.
     fn lose_disks(&mut self, datacenter: usize, tally: &mut Tally) {
         for write in &mut self.writes {
             write.rows.remove(&datacenter);
@@ -159,7 +161,8 @@ impl Cluster {
         }
     }
 
-    /// Copies a byte that a datacenter must store, once its volume is known there.
+    /// Copies one missing byte to a datacenter that must store it. A recovering datacenter receives the bytes of its
+    /// own volumes only after it has registered these volumes again.
     fn copy_byte(&mut self, datacenter: usize, rng: &mut Rng) {
         let knows_own = self.lost.get(&datacenter) != Some(&false);
         let is_due = |write: &&mut Write| {
@@ -207,8 +210,8 @@ impl Cluster {
         }
     }
 
-    /// A datacenter has been silent since its last report. Checks that the exposure also counts the writes that others
-    /// have received from it since then.
+    /// Assumes that a random datacenter has not reported for a while. Checks that the exposure also counts its later
+    /// writes, if other datacenters have received their rows but no complete copy.
     fn check_old_report(&mut self, rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
         let datacenter = rng.index(self.count);
         if !self.lost.is_empty() {
@@ -238,7 +241,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Compares the actual loss, if each datacenter were destroyed, with the exposure that is shown.
+    /// For each datacenter, counts the writes that would be lost if it were destroyed now. Checks that the reported
+    /// exposure is at least that large.
     fn check(&self, plant: Sown, tally: &mut Tally) -> Checked {
         let reports: BTreeMap<DatacenterId, HoldingReport> =
             (0..self.count).map(|datacenter| (id(datacenter), self.report(datacenter))).collect();

@@ -1,8 +1,9 @@
 //! The metadata lane replicates logs between datacenters. It pulls logs, serves them, and performs the I/O that the
 //! production `Stream` state machines request. This is the simulation's counterpart of the lane in `node/replication`.
-//! A log whose origin does not respond is pulled from the third datacenter (`any-member-relays`). Each such pull also
-//! sends a hello to the origin. Relaying ends when the origin responds. Otherwise two datacenters could relay for each
-//! other forever, and neither would notice that the origin is back.
+//! A log whose origin does not respond is pulled from the third datacenter (`any-member-relays`). With each such pull,
+//! the lane also sends `Message::Hello` to the origin, and relaying ends when the origin responds. Without that
+//! message, two datacenters could pull the log from each other forever, and neither would notice that the origin is
+//! back.
 //!
 //! The lane also passes late and duplicated responses to the streams. Production code need not do this, but the streams
 //! must tolerate it. Invariant: each pull of a stream ends with a response or a timeout.
@@ -23,11 +24,11 @@ use crate::proposer::unreadable;
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS};
 
-/// How long a source holds a pull without new entries.
+/// How long a source waits for new entries before it responds to a pull without any.
 const LONG_POLL_MS: u64 = 2_000;
 /// Timeout of a pull.
 const PULL_DEADLINE_MS: u64 = 3_000;
-/// Maximum age of a reading of a peer's clock.
+/// A response contains a reading of the sender's clock. The reading is ignored if it is older than this on arrival.
 const CLOCK_READING_MS_MAX: u64 = 150;
 /// Probability, per thousand, that a source sends fewer entries than it could.
 const SHORT_BATCH_PER_MILLE: u64 = 300;
@@ -65,7 +66,7 @@ impl World {
         self.send(place.datacenter, pull_from, Message::Pull { group: place.group, cursor, call });
     }
 
-    /// The third datacenter, if the log of a source is to be pulled from there.
+    /// Returns the third datacenter if it should relay the log of `source`, or `None` to pull from `source` directly.
     fn relay_of(&mut self, place: Place, source: usize, cursor: &Cursor) -> Option<usize> {
         if !self.lane(place, source).choice.is_silent() {
             return None;
@@ -125,7 +126,7 @@ impl World {
         Ok(())
     }
 
-    /// The response of a source to a cursor; `None` if there is nothing new.
+    /// Computes a source's response to a pull from `cursor`. Returns `None` if there is nothing new.
     fn look(&mut self, place: Place, cursor: &Cursor) -> Checked<Option<PullOutcome>> {
         let entries_max =
             if self.rng.chance(SHORT_BATCH_PER_MILLE) { 1 + self.rng.index(3) } else { LOG_BATCH_ENTRIES_MAX };
@@ -172,7 +173,8 @@ impl World {
         queries::log_head(&datacenter.groups[place.group].kv, datacenter.id).map_err(unreadable)
     }
 
-    /// The end of an origin's log as this datacenter may serve it.
+    /// The position up to which this datacenter may serve the log of `origin`. If it only relays that log, this is the
+    /// position that it has applied.
     fn head_of(&self, place: Place, origin: DatacenterId) -> Checked<LogHead> {
         let own = self.head(place)?;
         if own.position.origin == origin {
@@ -212,8 +214,8 @@ impl World {
         }
     }
 
-    /// Processes a response about the log of `source`, sent by `sender`. `reading` is the sender's wall clock and when
-    /// it was read.
+    /// Processes a response about the log of `source`, sent by `sender`. `reading` contains the sender's wall clock and
+    /// the virtual time at which that clock was read.
     pub fn take_pull_reply(
         &mut self,
         place: Place,
@@ -250,7 +252,7 @@ impl World {
             PullOutcome::NoNews => {
                 let cursor = self.lane(place, source).stream.pulling().copied();
                 if let Some(cursor) = cursor {
-                    self.pull(place, source, cursor); // sent again; for the stream it is the same pull
+                    self.pull(place, source, cursor); // the stream treats this as the same pull
                 }
                 return Ok(());
             }

@@ -12,7 +12,7 @@ use crate::DATACENTERS;
 use crate::bucket_deletion::WriteFreezeReport;
 use crate::rng::Rng;
 
-/// Delay of a message without faults, in milliseconds.
+/// Minimum and maximum delay of a message on a link without faults, in milliseconds.
 const DELAY_MS: (u64, u64) = (4, 40);
 /// Maximum additional delay of a link that reorders messages.
 const REORDERED_DELAY_MS_MAX: u64 = 1_200;
@@ -41,7 +41,7 @@ pub enum Message {
     HelloReply {
         group: usize,
     },
-    /// The sender's report of its replication progress from the other members.
+    /// Reports how far the sender has replicated the changes of each other member.
     Member(MemberReport),
     /// Raises or lifts a bucket's write freeze (freeze-bucket-everywhere).
     WriteFreeze {
@@ -112,7 +112,7 @@ pub struct Network {
 /// What happens to a message.
 #[derive(Debug, Default)]
 pub struct Fate {
-    /// When its copies arrive; empty if it is lost.
+    /// The arrival times of the message. There are two if it is duplicated, and none if it is lost.
     pub arrivals_ms: Vec<u64>,
     pub reordered: bool,
 }

@@ -2,8 +2,8 @@
 //! The guard keeps an upper bound for its stamps on disk. A node also leads groups and is the primary of volumes; those
 //! roles have their own modules.
 //!
-//! Invariant: a restart loses the state of the guard but keeps the bound. A bound counts only after it is synced
-//! (stamps-below-durable-bound).
+//! Invariant: a restart loses the state of the guard but keeps the bound. The guard relies on a new bound only after
+//! that bound is synced (stamps-below-durable-bound).
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const PEER_CLOCK_FRESH_MS: u64 = 5_000;
 
 pub struct Node {
     pub alive: bool,
-    /// Incremented by each crash, so that operations from before it never complete.
+    /// Incremented by each crash, so that operations that began before the crash never complete.
     pub life: u32,
     /// Wall clock minus true time.
     pub offset_ms: i64,
@@ -29,8 +29,9 @@ pub struct Node {
     pub guard: ClockGuard<Sown>,
     pub bound_on_disk: Timestamp,
     pub bound_syncing: Option<Timestamp>,
-    /// The peer's wall clock minus our monotonic clock, and when it was read. An offset to our wall clock would not
-    /// work: after our clock has jumped, an old offset would still show agreement.
+    /// For each peer, its wall clock minus this node's monotonic clock, and the time of the reading. The offset is not
+    /// relative to this node's wall clock. If it were, an old offset would still show that the clocks agree after this
+    /// node's wall clock has jumped.
     peer_clocks: BTreeMap<usize, (i64, u64)>,
 }
 
@@ -83,7 +84,7 @@ impl Node {
         self.peer_clocks.insert(peer, (wall.unix_ms().cast_signed() - now_ms.cast_signed(), now_ms));
     }
 
-    /// Power failure. A bound that is being written may or may not reach the disk.
+    /// Simulates a power failure. A bound that is being written reaches the disk only if `bound_arrived` is true.
     pub fn crash(&mut self, bound_arrived: bool) {
         if let Some(bound) = self.bound_syncing.take().filter(|_| bound_arrived) {
             self.bound_on_disk = self.bound_on_disk.max(bound);

@@ -1,5 +1,5 @@
-//! The expected state, independent of the actual one: the mutations of each datacenter in the order of their commits,
-//! the row that each key must show there, and the conflicts that must be recorded.
+//! The oracle computes the expected state independently of the actual state. It tracks the mutations of each datacenter
+//! in the order of their commits, the row that each key must show there, and the conflicts that must be recorded.
 //!
 //! The oracle learns from proposals and responses, and never reads a row of the state machines. Invariants: a mutation
 //! is added once, when its command is applied at its origin. Applied mutations are tracked by stamp and not by log
@@ -39,9 +39,9 @@ pub struct Mutation {
 #[derive(Debug, Clone, Default)]
 pub struct DatacenterModel {
     pub groups: Vec<GroupModel>,
-    /// The winner of each key.
+    /// For each key, the applied mutation with the greatest stamp.
     pub rows: BTreeMap<KeyIndex, Rc<Mutation>>,
-    /// The greatest delete that each key has had here.
+    /// For each key, the stamp of the newest delete that has won here.
     pub tombstones: BTreeMap<KeyIndex, Stamp>,
     /// The stamp of the latest tag change of each write.
     pub tags: BTreeMap<(KeyIndex, Stamp), Stamp>,
@@ -54,7 +54,7 @@ pub struct GroupModel {
     /// Stamps of all mutations that are applied here.
     pub applied: BTreeSet<Stamp>,
     pub known: [Timestamp; DATACENTERS],
-    /// Loser → winner.
+    /// The expected conflicts. Maps the stamp of each losing mutation to the stamp of the winner.
     pub conflicts: BTreeMap<Stamp, Stamp>,
     pub outcomes: BTreeMap<RequestId, Outcome>,
 }
@@ -62,8 +62,8 @@ pub struct GroupModel {
 #[derive(Debug, Default)]
 pub struct Oracle {
     pub datacenters: Vec<DatacenterModel>,
-    /// Entries by (origin, group) and position; never truncated, because peers may have entries that their origin has
-    /// lost.
+    /// Log entries by origin, group and position. Entries are never removed, because peers may have entries that their
+    /// origin has lost.
     logs: BTreeMap<(usize, usize, OriginCursor), Rc<Mutation>>,
     /// The stamps under which each operation was committed.
     pub commits: BTreeMap<usize, BTreeSet<Stamp>>,
@@ -85,13 +85,13 @@ impl Oracle {
         self.datacenters[datacenter].rows.get(&key).filter(|mutation| mutation.etag.is_some())
     }
 
-    /// The stamp of the delete that a key must have in a datacenter.
+    /// If a key is expected to be deleted in a datacenter, returns the stamp of that delete.
     pub fn deleted(&self, datacenter: usize, key: KeyIndex) -> Option<Stamp> {
         let row = self.datacenters[datacenter].rows.get(&key);
         row.filter(|mutation| mutation.etag.is_none()).map(|mutation| mutation.stamp)
     }
 
-    /// Whether the mutation under a stamp was a delete.
+    /// Whether the mutation with this stamp was a delete.
     pub fn is_delete(&self, stamp: Stamp) -> bool {
         self.deletes.contains(&stamp)
     }
@@ -99,7 +99,7 @@ impl Oracle {
     /// Records that a mutation is committed at its origin as the next entry of `group`'s log.
     ///
     /// # Errors
-    /// The operation was committed before, or its stamp is not above that of the row that it overwrites.
+    /// The operation was committed before, or its stamp is not above the stamp of the row that it overwrites.
     pub fn commit(&mut self, group: usize, place: OriginCursor, mut mutation: Mutation) -> Checked<Rc<Mutation>> {
         let datacenter = mutation.origin;
         let stamps = self.commits.entry(mutation.operation_index).or_default();
@@ -131,7 +131,7 @@ impl Oracle {
     /// Records that entries of `source` are applied in another datacenter; returns their keys.
     ///
     /// # Errors
-    /// An entry that its origin never had, or that was applied before.
+    /// An entry was never committed at its origin, or was already applied in this datacenter.
     pub fn merge(
         &mut self,
         datacenter: usize,

@@ -17,9 +17,9 @@ pub enum PlantedBug {
 /// One bug in the simulation's shells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShellMistake {
-    /// A mutation is acknowledged when it is proposed.
+    /// A mutation is acknowledged as soon as it is proposed, before it is committed.
     AcknowledgeBeforeSync,
-    /// A mutation is stamped without observing the stamps of its chunks (closed-before-watermark).
+    /// A mutation is stamped before the clock has advanced past the stamps of its chunks (closed-before-watermark).
     ChunkStampNotObserved,
     /// A closed timestamp is sent to peers before it is committed (stamps-only-rise).
     UncommittedClosedTold,
@@ -33,7 +33,7 @@ pub enum ShellMistake {
     MirrorCountsUnsynced,
     /// A mirror on a new node receives only the deletes made after the move (`deletes-travel-first`).
     NewMirrorForgetsDeletes,
-    /// A write freeze without a coordinator is lifted without a request to the datacenter that raised it
+    /// A datacenter lifts a write freeze without requesting the attempt's outcome from the coordinating datacenter
     /// (freeze-bucket-everywhere).
     WriteFreezeLiftedUnasked,
 }
@@ -53,7 +53,7 @@ impl ShellMistake {
 }
 
 impl PlantedBug {
-    /// Every bug: those of the shipped code first.
+    /// Returns all bugs, beginning with the bugs in the production code.
     pub fn all() -> impl Iterator<Item = PlantedBug> {
         let core = Planted::ALL.iter().copied().map(PlantedBug::Core);
         core.chain(ShellMistake::ALL.into_iter().map(PlantedBug::Shell))

@@ -9,11 +9,11 @@ use crate::workload::State;
 use crate::world::{Event, World};
 use crate::{Checked, NODES};
 
-/// How long a datacenter is down while its disks are restored. It exceeds the lead of any clock, so that stamps after
-/// the restore are above the stamps that were lost.
+/// How long a datacenter is down while its disks are restored. No clock that issues stamps is this far ahead of true
+/// time, so the stamps after the restore are above the stamps that were lost.
 const RESTORE_MS: u64 = 5_000;
-/// Maximum error of a clock at a boot. Stamps that a node issues before it has compared its clock with its peers have
-/// the same error, and a run must last longer than that.
+/// Maximum error of a clock at a boot. A node may issue stamps with this error before it has compared its clock with
+/// its peers. The error is limited so that true time passes these stamps before the run ends.
 const BOOT_OFFSET_MS_MAX: i64 = 4_000;
 
 impl World {

@@ -2,8 +2,9 @@
 //! counterpart of `node/meta`. Elections and closing are in `elections`.
 //!
 //! Invariants: stamps are issued in the order of the log, unless a fault swaps two. The clock advances past the stamps
-//! of a mutation's chunks before the mutation is stamped. It also advances past remote stamps before their batch is
-//! proposed (stamps-only-rise, closed-before-watermark). A refused stamp is replaced by a greater one.
+//! of a mutation's chunks before the mutation is stamped. The clock also advances past the stamps in a batch from
+//! another datacenter before that batch is proposed (stamps-only-rise, closed-before-watermark). If the state machine
+//! refuses a stamp as too low, the mutation is proposed again with a greater one.
 
 use meridian_index::{Command, Outcome, Proposal, RemoteOutcome, Response, queries};
 use meridian_replicator::{Batch, ClockError, Event as StreamEvent, LogEntry};
@@ -27,7 +28,7 @@ impl World {
         self.schedule(after_ms, Event::Pump { place });
     }
 
-    /// Issues a stamp from a node's guard.
+    /// Issues a stamp from a node's `ClockGuard`.
     pub fn node_stamp(&mut self, datacenter: usize, node: usize) -> Result<Timestamp, ClockError> {
         let now_ms = self.now_ms;
         let subject = &mut self.datacenters[datacenter].nodes[node];
@@ -43,7 +44,8 @@ impl World {
         stamped
     }
 
-    /// Proposes waiting requests, while there is a leader whose clock permits it.
+    /// Stamps and proposes waiting requests. They continue to wait if the group has no leader, or if the leader's clock
+    /// must wait.
     pub fn pump(&mut self, place: Place) -> Checked {
         let Some(leader) = self.group(place).leader else { return Ok(()) };
         let mut proposed = Vec::new();

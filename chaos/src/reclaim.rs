@@ -1,11 +1,11 @@
 //! Reclaims the space of overwritten and deleted versions. The datacenter that owns their needles (stored chunks)
-//! deletes them, and the rows are dropped. Mirrors copy the deletes, and logs are trimmed. This is the simulation's
-//! counterpart of `reclaim` and `delete_sets` in `node/replication`.
+//! deletes those needles, and the rows of the versions are dropped. Mirrors copy the deletes, and logs are trimmed.
+//! This is the simulation's counterpart of `reclaim` and `delete_sets` in `node/replication`.
 //!
-//! Invariants: a needle that an object refers to anywhere is never deleted; once everything has healed, every mirror
-//! has all deletes of its source. A restored datacenter has old rows again, so these checks are skipped after a
-//! restore. A restored datacenter also needs old log entries, so trimming stops once its disks have been backed up.
-//! Logs are never trimmed in runs in which a datacenter joins late, because it reads them from the start.
+//! Invariants: a needle is never deleted while an object in any datacenter refers to it. Once everything has healed,
+//! every mirror has all deletes of its source. A restored datacenter has old rows again, so these checks are skipped
+//! after a restore. A restored datacenter also needs old log entries, so trimming stops once its disks have been backed
+//! up. Logs are never trimmed in runs in which a datacenter joins late, because it reads them from the start.
 
 use std::collections::BTreeSet;
 
@@ -23,16 +23,17 @@ use crate::{Checked, DATACENTERS, Violation};
 
 /// Maximum number of rows that one command drops.
 const ROWS_IN_COMMAND_MAX: usize = 20;
-/// How often, in a thousand reports, a mirror is moved to another node.
+/// Probability, per thousand, that a mirror is moved to another node when a report of its volume arrives.
 const MOVED_PER_MILLE: u64 = 30;
-/// How often, in a thousand reports, a group begins to write tombstones separately from objects.
+/// Probability, per thousand calls of `tidy_group`, that a group begins to write tombstones separately from objects.
 const SEPARATED_PER_MILLE: u64 = 100;
-/// How often, in a thousand reports, a group adds more existing rows to the usage counters of its buckets.
+/// Probability, per thousand calls of `tidy_group`, that a group adds more existing rows to the usage counters of its
+/// buckets.
 const COUNTED_PER_MILLE: u64 = 200;
 /// Rows that one command counts.
 const ROWS_COUNTED_MAX: u32 = 5;
 
-/// The deletes of a mirror.
+/// The needle deletes that a mirror has received from its source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MirrorDeletes {
     pub known: BTreeSet<u64>,
@@ -53,7 +54,7 @@ impl MirrorDeletes {
 }
 
 impl World {
-    /// Deletes the needles of reclaimable rows that this datacenter owns, and drops the rows.
+    /// Drops reclaimable rows, and deletes their needles if these are in this datacenter's own volumes.
     pub fn reclaim(&mut self, place: Place) -> Checked {
         let subject = &self.datacenters[place.datacenter];
         let (own, group) = (subject.id, &subject.groups[place.group]);
@@ -85,7 +86,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that no datacenter that serves clients shows a version with this chunk.
+    /// Checks that no version in any datacenter still refers to this chunk.
     fn check_unused(&self, group: usize, row: &Reclaimable, chunk: &ChunkRef) -> Checked {
         if self.datacenters.iter().any(|datacenter| datacenter.restored) {
             return Ok(());
@@ -109,8 +110,8 @@ impl World {
         Ok(())
     }
 
-    /// Trims the logs of a group as far as they are released, and sometimes proposes `SeparateTombstones` or
-    /// `CountUsage`.
+    /// Trims the logs of a group as far as every member has applied them. Sometimes also proposes `SeparateTombstones`
+    /// or `CountUsage`.
     pub fn tidy_group(&mut self, place: Place) -> Checked {
         if self.group(place).leader.is_none() {
             return Ok(());
@@ -159,7 +160,7 @@ impl World {
         self.datacenters[JOINING].members.is_empty() || self.tally.count("member: added") > 0
     }
 
-    /// Applies the deletes in a report of a source's volumes.
+    /// Applies the needle deletes from a source's volume report to the local mirrors.
     pub fn take_deletes(&mut self, datacenter: usize, deletes: &[(VolumeId, Vec<u64>)]) {
         if !self.datacenters[datacenter].nodes[DRIVER].alive {
             return;

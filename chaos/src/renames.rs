@@ -1,13 +1,13 @@
-//! Simulates renames that move no bytes (`meridian_index`, `moves`) in three partitions of one datacenter. The old key
-//! lends its chunks (a loan), and the new key takes them. The coordinator of a rename may fail between any two steps.
-//! Meanwhile clients write and delete the same keys, old versions are reclaimed, and a search deletes needles without
-//! rows. Another datacenter reads the partitions' logs, each log at a different speed. Half of the runs end with the
-//! loss of the first datacenter, and the other one completes its renames.
+//! Simulates renames that move no bytes (the module `moves` of `meridian_index`) in three partitions of one datacenter.
+//! The old key lends its chunks (a loan), and the new key takes them. The coordinator of a rename may fail between any
+//! two steps. Meanwhile clients write and delete the same keys, old versions are reclaimed, and a search deletes the
+//! needles that no row refers to. Another datacenter reads the partitions' logs, each log at a different speed. Half of
+//! the runs end with the loss of the first datacenter, and the other datacenter then completes the unfinished renames.
 //!
 //! This is a small simulation, separate from `World`. It checks that the bytes of every visible object exist. When all
-//! loans have ended, no two keys may share bytes. An object without other changes must be visible under one of its
-//! names throughout its rename. In the end the other datacenter must have the same objects, and its own reclaim must
-//! delete none of their bytes.
+//! loans have ended, no two keys may share bytes. Throughout a rename, the object must be visible under its old or its
+//! new name, unless another operation changes one of these keys. In the end the other datacenter must have the same
+//! objects, and it must not delete any of their bytes when it reclaims old versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,8 +36,9 @@ const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const BUCKET: BucketId = BucketId([7; 16]);
 const START_MS: u64 = 1_790_000_000_000;
 const RULE: &str = "C2 a renamed object keeps its bytes";
-/// A partition's horizon is the time before which unreferenced needles may be deleted. It lags by at most this many
-/// stamps, which is so little that it overtakes some renames in progress.
+/// A partition's horizon is the time before which unreferenced needles may be deleted. The horizon is set at most this
+/// many stamps behind the current time. The distance is so small that the horizon passes some renames while they are in
+/// progress.
 const HORIZON_DISTANCE_MAX: u64 = 40;
 /// Entries of a log that the other datacenter reads at once.
 const ENTRIES_MAX: u64 = 8;
@@ -120,7 +121,7 @@ struct Renames {
     running: Vec<Rename>,
     /// The loans whose chunks were taken. The old names no longer own the chunks, although they are still visible.
     taken: BTreeSet<Stamp>,
-    /// Requests to take chunks that are delayed, and may arrive after everything else.
+    /// Delayed `TakeChunks` requests. They may arrive after their rename has ended.
     delayed: Vec<Rename>,
     written: Vec<ChunkRef>,
     deleted: BTreeSet<(VolumeId, NeedleKey)>,
@@ -207,7 +208,8 @@ impl Renames {
         touched.for_each(|rename| rename.is_disturbed = true);
     }
 
-    /// With `twice`, the outcome of the first attempt is forgotten, so a second attempt is applied too.
+    /// Writes a new object to the key `at`. With `twice`, the same write is applied a second time, as if it were
+    /// retried after its first outcome had been forgotten.
     fn put(&mut self, at: usize, twice: bool) -> Checked {
         self.disturb(at);
         let number = self.written.len() as u64 + 1;
@@ -247,7 +249,7 @@ impl Renames {
         Ok(())
     }
 
-    /// The next step of a rename; its coordinator may fail before or after it.
+    /// Performs the next step of a rename, or lets its coordinator fail instead.
     fn advance(&mut self, place: usize, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let rename = self.running[place].clone();
         if rng.chance(150) {
@@ -312,7 +314,8 @@ impl Renames {
         self.propose(partition_of(from), end).map(drop)
     }
 
-    /// Another node ends the open loans, as `finish_left_renames` does. With `rng` that node may fail too.
+    /// Another node ends the open loans, as `finish_left_renames` does. If `rng` is given, that node may fail before it
+    /// has finished.
     fn recover(&mut self, mut rng: Option<&mut Rng>) -> Checked {
         for partition in 0..PARTITIONS {
             let loans = queries::open_loans(&self.partitions[partition].kv, usize::MAX).map_err(unreadable)?;
@@ -330,7 +333,8 @@ impl Renames {
         Ok(())
     }
 
-    /// Deletes the bytes of superseded versions whose successors the other datacenter has.
+    /// Deletes the bytes of each superseded version, once the other datacenter has applied the change that superseded
+    /// it.
     fn reclaim(&mut self) -> Checked {
         let mut through = self.now()?;
         for other in &self.others {
@@ -351,8 +355,9 @@ impl Renames {
         forget_renames(&mut self.others, through)
     }
 
-    /// The first datacenter renames an object a few times and is lost. The other datacenter has a part of each log, and
-    /// keeps one name for each object, as `dc forget` does.
+    /// The first datacenter renames an object a few times and is then lost. The other datacenter has only a part of
+    /// each log, so it may show an object under several names or under none. As in `dc forget`, it removes or restores
+    /// old names until each object has one name.
     fn lose_datacenter(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (mut from, mut safe) = (rng.index(KEYS.len()), None);
         if rng.chance(500) {
@@ -406,7 +411,8 @@ impl Renames {
         self.check_reclaim_by_other()
     }
 
-    /// Reads a partition for a search for unused needles. The last partition ends the search.
+    /// Takes a snapshot of one partition for the search for unused needles. When there is a snapshot of every
+    /// partition, the search ends and deletes the unused needles that are older than all horizons.
     fn search(&mut self, partition: usize) -> Checked {
         self.views[partition] = Some(self.partitions[partition].kv.clone());
         let [Some(first), Some(second), Some(third)] = &self.views else { return Ok(()) };
@@ -472,7 +478,8 @@ impl Renames {
         self.check_reclaim_by_other()
     }
 
-    /// When the first datacenter is forgotten, the other one reclaims the bytes itself.
+    /// When the first datacenter is forgotten, the other one reclaims the bytes of superseded versions itself. Checks
+    /// that this would delete no bytes of a visible object.
     fn check_reclaim_by_other(&self) -> Checked {
         let (objects, mut deleted) = (visible(&self.others)?, BTreeSet::new());
         for other in &self.others {
@@ -504,7 +511,7 @@ fn open_renames(group: &Group, through: Timestamp) -> Checked<Vec<OpenRename>> {
     queries::open_renames(&group.kv, own(), (Timestamp::ZERO, through), usize::MAX).map_err(unreadable)
 }
 
-/// Drops the renames whose old names both datacenters have removed.
+/// Drops the record of each rename whose old names are removed in both datacenters.
 fn forget_renames(partitions: &mut [Group; PARTITIONS], settled: Timestamp) -> Checked {
     for partition in 0..PARTITIONS {
         let mut stamps = Vec::new();

@@ -1,12 +1,12 @@
 //! Simulates repair in a datacenter that loses nodes and disks. It runs the production planner
 //! (`meridian_topology::plan_repair`) and the production state machine of the control group over a model of files.
 //!
-//! This is a small simulation, separate from `World`. Each seed runs several instances of it. Leaders see which nodes
-//! are alive, but some of their plans are committed late, as by a leader that was replaced. Some volumes belong to this
-//! datacenter, others are mirrored here.
+//! This is a small simulation, separate from `World`. Each seed runs several instances of it. The planner always knows
+//! which nodes are alive. Some of its plans are committed late, as if they came from a leader that has since been
+//! replaced. Some volumes belong to this datacenter, others are mirrored here.
 //!
-//! Invariant: a disk is lost only if, according to the control group's rows, every volume on it has another complete
-//! file. So only a wrong repair step can lose the last file.
+//! Invariant: the simulation destroys a disk only if, according to the control group's rows, every volume on it has
+//! another complete file. So only a wrong repair step can lose the last file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +79,7 @@ fn broken(what: impl Into<String>) -> Violation {
 }
 
 impl Datacenter {
-    /// Every volume is sealed, and complete on all of its nodes.
+    /// Creates a datacenter in which every volume is sealed, and is complete on all of its nodes.
     fn new(rng: &mut Rng, plant: Sown) -> Checked<Self> {
         let control = PlantedControl { machine: ControlMachine { datacenter: own() }, plant };
         let (nodes, late) = (BTreeMap::new(), Vec::new());
@@ -176,7 +176,8 @@ impl Datacenter {
         }
     }
 
-    /// Nodes leave and return, are drained, and lose their disks; the owner of the mirrored volumes is lost.
+    /// Injects one random fault. A node leaves, returns, is drained or loses its disk, or the datacenter that owns the
+    /// mirrored volumes is lost.
     fn strike(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (id, now) = (self.any(rng), self.now);
         if self.nodes[&id].is_lost {
@@ -213,7 +214,8 @@ impl Datacenter {
         Ok(())
     }
 
-    /// Whether, according to the rows, each volume has a complete file on a disk other than that of `node`.
+    /// Whether, according to the rows, each volume would still have a complete file if the disk of `node` were lost.
+    /// Mirrored volumes are checked only with `with_mirrors`.
     fn promises_all_without(&self, node: Option<NodeId>, with_mirrors: bool) -> Checked<bool> {
         let rows = self.rows()?;
         let is_there = |id: NodeId| Some(id) != node && !self.nodes[&id].is_lost;
@@ -248,7 +250,7 @@ impl Datacenter {
         }
     }
 
-    /// One round of the leader. Returns whether there was anything to do.
+    /// Runs one planning round of the leader. Returns whether there was anything to do.
     fn plan(&mut self, rng: &mut Rng) -> Checked<bool> {
         let rows = self.rows()?;
         let nodes = self.nodes.iter().map(|(id, node)| {
@@ -269,7 +271,8 @@ impl Datacenter {
         Ok(!steps.is_empty())
     }
 
-    /// Performs a node's work for the rows that name it, as `local_repair` does. Returns whether there was any work.
+    /// Performs the copies and file deletions that the control group's rows assign to a node, as `local_repair` in
+    /// `node/control` does. Returns whether there was any work.
     fn work(&mut self, id: NodeId, tally: &mut Tally) -> Checked<bool> {
         if self.nodes[&id].away_since.is_some() {
             return Ok(false);

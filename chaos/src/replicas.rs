@@ -1,9 +1,9 @@
 //! Simulates a volume with two replicas in its datacenter, one on each node. It runs the production state machines of
 //! `meridian-volume-replicas` over models of files, syncs and calls. Sealing of such a volume is in `sealing`.
 //!
-//! Bytes are counted and never stored. Invariants: a file contains what was synced, and a crash keeps all or nothing of
-//! the write in progress; every call ends with a response or an error; the result of a needle's operation comes only
-//! from the primary's `Commit`.
+//! Bytes are counted and never stored. Invariants: a file contains what was synced, and the write in progress survives
+//! a crash either completely or not at all. Every call ends with a response or an error. A needle counts as stored only
+//! after the primary's `Commit` effect.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -48,13 +48,13 @@ pub enum Step {
         life: u32,
         to: u64,
     },
-    /// Control starts to seal the volume, or continues.
+    /// The control group starts or continues to seal the volume.
     Seal,
     /// The fence request of the seal reaches a node.
     Fence {
         node: usize,
     },
-    /// The response to the fence request reaches control.
+    /// The response to the fence request reaches the control group.
     Fenced {
         node: usize,
         response: FenceResponse,
@@ -69,11 +69,11 @@ pub struct ReplicaFile {
     pub durable: u64,
     pub committed: u64,
     pub fenced: bool,
-    /// The end of the write in progress, and on the secondary the request that it belongs to.
+    /// The end offset of the write in progress, and the id of the request that caused it. The id is 0 on the primary.
     pub writing: Option<(u64, u64)>,
 }
 
-/// A call of the primary without a response yet.
+/// A call from the primary to the secondary that has no response yet.
 #[derive(Debug, Clone)]
 struct Sent {
     event: SecondaryEvent,
@@ -86,13 +86,13 @@ pub struct Replicas {
     pub files: [ReplicaFile; NODES],
     pub primary: Option<Primary>,
     pub secondary: Option<Secondary<Sown>>,
-    /// Needles that are placed and not committed: the end of each, and its operation.
+    /// The end offset and the operation index of each needle that is appended but not committed yet.
     waiting: VecDeque<(u64, usize)>,
-    /// The start of each batch, by its end.
+    /// Maps the end offset of each batch to its start offset.
     batches: BTreeMap<u64, u64>,
     sent: BTreeMap<u64, Sent>,
     pub seal: Option<Sealing<Sown>>,
-    /// Control has decided to seal the volume.
+    /// The control group has decided to seal the volume.
     pub given_up: bool,
 }
 
@@ -178,7 +178,7 @@ impl World {
         }
     }
 
-    /// The primary starts the session.
+    /// The primary starts its replication session with the secondary.
     pub fn start_primary(&mut self, datacenter: usize, volume: VolumeId) -> Checked {
         self.primary(datacenter, volume, PrimaryEvent::Start)
     }
@@ -191,7 +191,8 @@ impl World {
         is_idle && replicas.primary.as_ref().is_some_and(Primary::has_room)
     }
 
-    /// Places a needle after the last one, up to `end`.
+    /// Passes a new needle to the primary. The needle occupies the offsets `from..end`, directly after the previous
+    /// needle.
     pub fn place(&mut self, datacenter: usize, volume: VolumeId, from: u64, end: u64, operation: usize) -> Checked {
         let Some(replicas) = self.replicas(datacenter, volume) else { return Ok(()) };
         replicas.batches.insert(end, from);
@@ -318,7 +319,7 @@ impl World {
         }
     }
 
-    /// Everything up to `to` is on both replicas: completes the operations of these needles.
+    /// Runs when all bytes up to the offset `to` are on both replicas. Reports the needles in that range as stored.
     fn commit_needles(&mut self, datacenter: usize, volume: VolumeId, to: u64) -> Checked {
         let Some(subject) = self.datacenters[datacenter].registry.volumes.get_mut(&volume) else { return Ok(()) };
         self.tally.add("C2 a sealed volume commits nothing late (seal-keeps-acknowledged)", 1);
@@ -358,7 +359,7 @@ impl World {
         }
     }
 
-    /// A node has lost power: its replicas of all volumes with two replicas crash.
+    /// Handles a node's power failure for all volumes that have two replicas.
     pub fn crash_replicas(&mut self, datacenter: usize, node: usize) {
         let volumes: Vec<VolumeId> = self.datacenters[datacenter].registry.volumes.keys().copied().collect();
         for volume in volumes {
@@ -384,7 +385,8 @@ impl World {
         }
     }
 
-    /// A node has restarted: its replicas continue, unless they are missing or being sealed.
+    /// Resumes a node's replicas after a restart, unless their files are missing or their volumes are sealed or being
+    /// sealed.
     pub fn restart_replicas(&mut self, datacenter: usize, node: usize) -> Checked {
         let plant = self.plant();
         let volumes: Vec<VolumeId> = self.datacenters[datacenter].registry.volumes.keys().copied().collect();
@@ -408,9 +410,9 @@ impl World {
         Ok(())
     }
 
-    /// Wipes a disk: all its replicas are lost, except those of volumes that are being sealed. In such a volume, the
-    /// wiped replica may be the only one that responded to the fence request, and may have reported bytes that the
-    /// other replica does not have. Wiping it would be a second simultaneous failure.
+    /// Wipes a node's disk, so that its replicas are lost. Volumes that are being sealed are left intact. In such a
+    /// volume, this node's replica may be the only one that responded to the fence request, and may have reported bytes
+    /// that the other replica does not have. Wiping it would be a second simultaneous failure.
     pub fn wipe_replicas(&mut self, datacenter: usize, node: usize) {
         let mut wiped = Vec::new();
         for volume in self.datacenters[datacenter].registry.volumes.values_mut() {

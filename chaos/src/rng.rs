@@ -1,5 +1,7 @@
-//! The only source of randomness in a run; not for secrets. Invariant: equal seeds always give equal numbers, so that
-//! the seed of an old failure remains valid; no other module uses another source.
+//! The only source of randomness in a run. It is not suitable for secrets.
+//!
+//! Invariants: equal seeds always give equal numbers, so that the seed of an old failure remains valid. All other
+//! modules take their random numbers from this generator.
 
 /// SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
 #[derive(Debug, Clone)]

@@ -1,4 +1,4 @@
-//! One run: from a seed to a report or a failure.
+//! Runs the simulation for one seed, and returns a report or a failure.
 //!
 //! Invariants: equal seeds and options give equal traces; every run ends, because virtual time is limited.
 
@@ -26,7 +26,7 @@ pub struct Options {
     pub restore_per_mille: u64,
     /// How often in a thousand runs the third datacenter joins late.
     pub join_per_mille: u64,
-    /// A bug in the shipped code or in the simulation's shells that the checkers must find.
+    /// A deliberate bug that the checkers must find. It is in the production code or in the simulation's I/O code.
     pub bug: Option<PlantedBug>,
 }
 

@@ -1,11 +1,13 @@
 //! Seals a volume with two replicas, that is, ends its appends and fixes its final length. The decision comes from the
-//! production `Sealing`. This is the simulation's counterpart of control and of `node/volume-replicas`
+//! production `Sealing`. This is the simulation's counterpart of `node/control` and `node/volume-replicas`
 //! (seal-keeps-acknowledged).
 //!
 //! The control group sends a fence request to both nodes, which makes them refuse further appends and report their
-//! lengths. Some requests are lost. The control group decides with the responses that arrive. Without a complete
-//! replica the volume stays *sealing*, and control retries. Invariants: a replica records the epoch after its write in
-//! progress has ended, and only then reports its length; everything that was committed is below the sealed length.
+//! lengths. Some requests are lost. The control group decides with the responses that arrive. If no node reports a
+//! complete replica, the volume stays in the state *sealing*, and the control group retries.
+//!
+//! Invariants: a fenced replica first finishes its write in progress, then records the new epoch, and only then reports
+//! its length. The sealed length includes all bytes that were committed.
 
 use meridian_types::{NodeId, VolumeId};
 use meridian_volume_replicas::protocol::primary::Event as PrimaryEvent;
@@ -16,15 +18,16 @@ use crate::replicas::{SEALED, Step};
 use crate::world::World;
 use crate::{Checked, NODES, Violation};
 
-/// Latency between control and a node, in milliseconds.
+/// Latency between the control group and a node, in milliseconds.
 const CALL_MS: (u64, u64) = (1, 60);
 /// Probability, per thousand, that a fence request is lost.
 const LOST_PER_MILLE: u64 = 200;
-/// How long control waits for responses before it decides, and how long it pauses before a retry.
+/// Minimum and maximum time that the control group waits for responses before it decides. The pause before a retry has
+/// the same range.
 const DECIDE_MS: (u64, u64) = (150, 400);
 
 impl World {
-    /// The volume accepts no further appends and will be sealed.
+    /// Schedules the sealing of a volume, unless that was already done.
     pub fn give_up(&mut self, datacenter: usize, volume: VolumeId) {
         let Some(subject) = self.datacenters[datacenter].registry.volumes.get_mut(&volume) else { return };
         let Some(replicas) = subject.replicas.as_mut().filter(|replicas| !replicas.given_up) else { return };

@@ -2,9 +2,9 @@
 //! `CausalToken` and its text form. A token holds one stamp per origin datacenter. A request waits until the local
 //! metadata watermark (W_meta) for each origin has reached that stamp.
 //!
-//! C5: in every datacenter that admits a session, a read of a key returns the version that the session has seen or a
-//! greater one. This also holds if the session learnt of the version from another session. The session's writes win
-//! over the versions that it has seen.
+//! C5: in every datacenter that serves a session's request, a read of a key returns the version that the session has
+//! seen, or a version with a greater stamp. This also holds if the session learnt of the version from another session.
+//! A session's writes win over the versions that it has seen.
 //!
 //! Invariants: the expected minimum stamps come from responses and never from the token; restoring a disk ends all
 //! sessions, because the lost writes can't be shown again.
@@ -25,7 +25,7 @@ use crate::{Checked, DATACENTERS, Violation};
 
 /// Number of sessions in a run.
 const SESSIONS: usize = 3;
-/// How long a request may wait for the writes in its token, and the interval of its checks.
+/// A request waits at most `WAIT_MS_MAX` for the writes in its token, and checks for them every `LOOK_MS`.
 const WAIT_MS_MAX: u64 = 5_000;
 const LOOK_MS: u64 = 25;
 /// Pause between a session's response and its next request.
@@ -36,7 +36,7 @@ const PAUSE_MS: (u64, u64) = (5, 250);
 pub enum Step {
     /// Choose a datacenter.
     Go,
-    /// Request admission.
+    /// Wait until the datacenter has applied the writes in the token, and then send the request.
     Request { datacenter: usize, until_ms: u64 },
     /// Wait for the result of its write.
     Written { operation_index: usize },
@@ -48,7 +48,7 @@ pub struct Session {
     token: Option<String>,
     /// The greatest stamp that the session has seen for each key.
     floors: BTreeMap<KeyIndex, Stamp>,
-    /// A request is in progress: the token of another session can't be merged now.
+    /// Whether a request is in progress. While it is, the token of another session can't be merged into this one.
     is_busy: bool,
 }
 
@@ -126,7 +126,7 @@ impl World {
             }
             return Ok(());
         }
-        // The token of a response includes that of its request, so that a client needs to keep only the last one.
+        // The token of a response includes the token of its request, so that a client needs to keep only the last one.
         let mut seen = CausalToken::new();
         seen.merge_planted(self.plant(), &wanted);
         match self.rng.below(100) {
@@ -157,7 +157,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether a datacenter has applied everything that a token names; it always has its own writes.
+    /// Whether a datacenter has applied all writes up to the stamps in a token. Its own stamp is skipped, because it
+    /// always has its own writes.
     fn shows(&self, datacenter: usize, wanted: &CausalToken) -> Checked<bool> {
         for (origin, through) in wanted.iter().filter(|(origin, _)| *origin != id_of(datacenter)) {
             let mut applied = Vec::new();
@@ -174,7 +175,8 @@ impl World {
         Ok(true)
     }
 
-    /// A GET: notes the stamp of the row, or of the delete that it shows.
+    /// Performs a GET, and adds the stamp of the row or tombstone to `seen`. Checks that the result is at least as new
+    /// as the version that the session saw before.
     fn see(&mut self, session: usize, datacenter: usize, key: KeyIndex, seen: &mut CausalToken) -> Checked {
         self.tally.add("C5 a session sees what it has seen", 1);
         let row = self.row(datacenter, key)?.map(|row| row.stamp);
@@ -194,7 +196,8 @@ impl World {
         Ok(())
     }
 
-    /// A LIST also shows which keys are missing, so it depends on everything that its partitions have applied.
+    /// Performs a LIST. A LIST also shows which keys do not exist, so its token covers everything that the partitions
+    /// have applied.
     fn see_all(&mut self, session: usize, datacenter: usize, seen: &mut CausalToken) -> Checked {
         for group in 0..self.partitions {
             let kv = &self.datacenters[datacenter].groups[group].kv;
@@ -213,7 +216,7 @@ impl World {
         Ok(())
     }
 
-    /// Merges the session's token into that of another one, as if one client had informed the other.
+    /// Merges this session's token into the token of another session, as if one client had passed its token to another.
     fn hand_over(&mut self, session: usize) -> Checked {
         let other = (session + 1 + self.rng.index(SESSIONS - 1)) % SESSIONS;
         if self.sessions[other].is_busy {

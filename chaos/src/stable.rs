@@ -3,11 +3,11 @@
 //! that all members have reached, and commits them in its groups. This is the simulation's counterpart of `stable` in
 //! `node/replication`. It also lets the third datacenter join late (silent-member-counts-zero).
 //!
-//! Invariants: a view starts at the locally committed times, and its reports do not survive a crash. A joining
-//! datacenter starts only after every member includes it in the stable times. It serves clients only once it has
-//! everything that the members had. Otherwise its writes would be concurrent with rows that the members have already
-//! removed. A version is not reclaimable until the version that replaced it is durable in every datacenter that must
-//! store it (reclaim-after-all-members).
+//! Invariants: after a restart, a `StableView` starts at the locally committed times, and the reports that it had
+//! received are lost. A joining datacenter starts only after every member includes it in the stable times. It serves
+//! clients only once it has everything that the members had. Otherwise its writes would be concurrent with rows that
+//! the members have already removed. A version becomes reclaimable only when the version that replaced it is durable in
+//! every datacenter that must store it (reclaim-after-all-members).
 
 use meridian_index::{Command, queries};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
@@ -27,8 +27,8 @@ const REPORT_MS: (u64, u64) = (150, 350);
 pub const JOINING: usize = 2;
 
 impl World {
-    /// Sends the locally committed state to the other members, and commits the times that all members are known to have
-    /// reached.
+    /// Reports this datacenter's committed replication progress to the other members, and commits the times that all
+    /// members are known to have reached.
     pub fn stable_tick(&mut self, datacenter: usize) -> Checked {
         let after_ms = self.rng.between(REPORT_MS.0, REPORT_MS.1);
         self.schedule(after_ms, Event::StableTick { datacenter });
@@ -74,7 +74,8 @@ impl World {
         }
     }
 
-    /// The driver has restarted. It knows only the committed state and the members.
+    /// Rebuilds the `StableView` after the `DRIVER` node has restarted. Only the committed stable times and the list of
+    /// members survive the restart.
     pub fn restart_stable(&mut self, datacenter: usize) -> Checked {
         let plant = self.plant();
         let subject = &mut self.datacenters[datacenter];
@@ -155,7 +156,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a datacenter serves clients. It does not before it has joined and caught up.
+    /// Whether a datacenter serves clients. A new datacenter serves them only after it has joined and caught up.
     pub fn serves(&mut self, datacenter: usize) -> bool {
         // Do not wait for a source with restored disks, because its stream may be held permanently.
         let others: Vec<usize> =

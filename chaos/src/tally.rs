@@ -60,7 +60,7 @@ pub const FAULTS: &[&str] = &[
     "webhook: the leader is replaced",
 ];
 
-/// Checkers, and the events that give them something to check.
+/// Counters of the checkers, and of the events that they check.
 pub const CHECKS: &[&str] = &[
     "C2 acknowledged <= winner, at the end",
     "C2 row is the greatest applied, each commit",

@@ -1,9 +1,10 @@
-//! Finds and deletes the needles (stored chunks) that failed writes left behind. Only needles older than the horizon
-//! are deleted, because partitions refuse new rows that refer to such needles. This is the simulation's counterpart of
-//! `unused_needles` in `node/replication`.
+//! Finds and deletes the needles (stored chunks) that failed writes left behind. Each partition commits a time, the
+//! horizon, and refuses new rows that refer to older needles. So an unreferenced needle can be deleted safely once it
+//! is older than the horizons of all partitions. This is the simulation's counterpart of `unused_needles` in
+//! `node/replication`.
 //!
 //! Invariant (horizon-before-sweep): no committed row refers to a needle that was deleted before the commit. A
-//! datacenter whose disks were restored does not search.
+//! datacenter whose disks were restored does not search for unused needles.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +55,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks the needles of a proposal that was applied for the first time, with this outcome.
+    /// Runs when a proposal is applied for the first time. If it has stored a row, checks that none of the row's
+    /// needles was deleted before.
     pub fn check_needles(&mut self, datacenter: usize, operation_index: usize, outcome: &Outcome) -> Checked {
         self.tally.add("… writes refused behind a horizon", u64::from(*outcome == Outcome::TookTooLong));
         let is_new = matches!(outcome, Outcome::Stored { .. } | Outcome::PartStored | Outcome::Completed { .. });

@@ -1,5 +1,5 @@
-//! A model of volumes and mirrors: appends with offsets and stamps, a committed offset, a closed timestamp, and how far
-//! a mirror's bytes are durable. Bytes are counted, never stored.
+//! A model of volumes and mirrors. A volume tracks the offsets and stamps of its appends, its committed length and its
+//! closed timestamp. A mirror tracks which of its bytes are durable. Bytes are counted, never stored.
 //!
 //! Invariants: nothing beyond `committed` is served (committed-bytes-only). Every needle stamped at or below `closed`
 //! lies within the `committed` length, and no append gets a stamp at or below `closed` (closed-before-watermark). A
@@ -24,9 +24,9 @@ pub struct Volume {
     pub primary: usize,
     /// The datacenters that keep a copy.
     pub mirrored_to: Vec<usize>,
-    /// Ends and stamps of needles that are not synced yet.
+    /// End offsets and stamps of the needles that are not synced yet.
     unsynced: Vec<(u64, Timestamp)>,
-    /// Ends and stamps of all needles, in their order.
+    /// End offsets and stamps of all needles, in the order of their appends.
     needles: Vec<(u64, Timestamp)>,
     appended: u64,
     pub committed: u64,
@@ -63,7 +63,7 @@ impl Volume {
         !self.full && !self.sealed && has_primary
     }
 
-    /// The start of the next needle.
+    /// The offset at which the next needle starts.
     pub fn appended(&self) -> u64 {
         self.appended
     }
@@ -80,14 +80,14 @@ impl Volume {
         (self.appended, self.committed, self.sealed) = (length, length, true);
     }
 
-    /// Appends a needle of `size` bytes and returns its end, or `None` if the stamp is not permitted
-    /// (closed-before-watermark).
+    /// Appends a needle of `size` bytes and returns its end offset. Returns `None` unless the stamp is above both the
+    /// previous stamp and `close_target` (closed-before-watermark).
     pub fn append(&mut self, size: u64, stamp: Timestamp) -> Option<u64> {
         if stamp <= self.last_stamp || stamp <= self.close_target {
             return None;
         }
         self.last_stamp = stamp;
-        self.needles.retain(|(end, _)| *end <= self.appended); // forgets the needles that a crash has cut off
+        self.needles.retain(|(end, _)| *end <= self.appended); // removes the needles that were lost in a crash
         self.appended += size.next_multiple_of(8);
         self.full = self.appended > VOLUME_BYTES_MAX;
         self.unsynced.push((self.appended, stamp));
@@ -95,7 +95,7 @@ impl Volume {
         Some(self.appended)
     }
 
-    /// The ends of the committed needles stamped at or below a time.
+    /// The end offsets of the committed needles that are stamped at or below `at`.
     pub fn needles_through(&self, at: Timestamp) -> impl Iterator<Item = u64> {
         let committed = self.needles.iter().filter(move |(end, stamp)| *end <= self.committed && *stamp <= at);
         committed.map(|(end, _)| *end)
@@ -144,16 +144,17 @@ impl Volume {
 /// The copy of another datacenter's volume.
 #[derive(Debug, Clone, Default)]
 pub struct Mirror {
-    /// All bytes below this offset are durable, except parked ranges.
+    /// All bytes below this offset are durable, except for the ranges in `parked`, whose transfer failed and is retried
+    /// later.
     pub have: u64,
     /// The greatest committed offset that the source has reported.
     pub target: u64,
-    /// Written and not yet synced.
+    /// The range that is written but not synced yet.
     pub writing: Option<Range<u64>>,
     pub parked: Vec<Range<u64>>,
-    /// Number of consecutive failed checks of the next range.
+    /// How many times in a row a fetched range has arrived corrupted.
     pub failed_checks: u32,
-    /// The call that fetches the next range, and its timeout.
+    /// The id of the pending call that fetches a range, and the time at which it times out.
     pub fetching: Option<(u64, u64)>,
     pub deletes: MirrorDeletes,
 }
@@ -165,7 +166,7 @@ impl Mirror {
         self.have >= needle.end && !is_parked
     }
 
-    /// The range to fetch next: new bytes first, then parked ones.
+    /// The range to fetch next. New bytes are fetched before parked ranges.
     pub fn wanted(&self) -> Option<Range<u64>> {
         if self.have < self.target {
             return Some(self.have..self.target);

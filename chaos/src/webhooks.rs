@@ -2,7 +2,7 @@
 //! (`meridian_replicator::EventDelivery`) over the production log (`meridian_index::queries::events_behind`).
 //!
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. Clients write, the log is
-//! trimmed as far as it may be, the receiver fails at times, and leaders are replaced at any step.
+//! trimmed as far as the webhook allows, and the receiver sometimes fails. The leader can be replaced at any step.
 //!
 //! Invariant: the events that the webhook must receive are derived only from the responses to the clients.
 
@@ -21,7 +21,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Number of worlds per seed, and of steps with faults per world.
+/// Each seed runs `WORLDS` instances of the simulation. Each instance runs `STEPS` steps with faults.
 const WORLDS: u32 = 12;
 const STEPS: u32 = 400;
 /// Number of steps without faults after which all events must have arrived.
@@ -43,7 +43,8 @@ struct World {
     now_ms: u64,
     requests: u64,
     receiver_works: bool,
-    /// The acknowledged changes of each key, and those that the receiver has accepted, in their order.
+    /// For each key, `written` lists the changes that were acknowledged to clients, and `received` lists the changes
+    /// that the receiver has accepted. Both lists are in the order of occurrence.
     written: BTreeMap<String, Vec<Stamp>>,
     received: BTreeMap<String, Vec<Stamp>>,
 }
@@ -153,7 +154,8 @@ impl World {
         self.apply(&Command::TrimLog { origin: self.id, through }).map(drop)
     }
 
-    /// The next leader knows only the committed state. The old leader's request may still arrive.
+    /// Replaces the leader. The new leader knows only the committed progress. A request that the old leader was sending
+    /// may still reach the receiver.
     fn replace_leader(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         if self.effect == DeliveryEffect::Send && rng.chance(500) {
             self.receive();

@@ -1,8 +1,8 @@
-//! The clients: every operation with its steps and its result.
+//! Simulates the clients, and records the steps and the result of each of their operations.
 //!
 //! All datacenters write the same few keys, even while they are disconnected. Invariants: an operation is acknowledged
-//! with the stamp under which it was committed; a refused operation has not happened; one with an unknown outcome may
-//! have happened.
+//! with the stamp under which it was committed; a refused operation has not happened; an operation with an unknown
+//! outcome may have happened.
 
 use std::ops::Range;
 
@@ -21,10 +21,10 @@ use crate::run::SAFETY_MS;
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS};
 
-/// The keys that all clients write, in the order of their bytes. Some share prefixes; a `0` sorts directly after a `/`.
+/// The object keys that all clients write, in byte order. Some share prefixes; a `0` sorts directly after a `/`.
 pub const KEYS: [&str; 14] =
     ["a", "a/1", "a/2", "a/b/1", "a/b/2", "a/b0", "a0", "b", "c/1", "c/2", "c/x/1", "c0", "e e", "\u{e9}/\u{1f600}"];
-/// The number of operations that a run aims at, if clients can make progress.
+/// The target number of operations in a run. A run reaches it only if the clients can make progress.
 const OPERATIONS_AIMED_AT: u64 = 260;
 /// How long a proposal may wait for its stamp.
 const PROPOSAL_DEADLINE_MS: u64 = 1_500;
@@ -42,9 +42,9 @@ pub enum Kind {
     },
     CreateBucket,
     UpdateBucket,
-    /// Deletes, in two phases, the bucket that is repeatedly created and deleted.
+    /// Deletes a bucket in two phases. The workload has one bucket that it repeatedly creates and deletes.
     DeleteBucket,
-    /// Moves the bucket's home to this datacenter, in two phases.
+    /// Moves the bucket's home to the datacenter with the given index, in two phases.
     MoveHome(usize),
 }
 
@@ -82,8 +82,8 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// A placeholder attempt for a deletion or move whose coordinator is gone. It holds no write freeze, so the
-    /// proposal is refused.
+    /// Returns a placeholder attempt for a bucket deletion or home move whose coordinator is gone. The placeholder
+    /// holds no write freeze, so the proposal is refused.
     fn no_attempt(&self) -> WriteFreezeAttempt {
         WriteFreezeAttempt { datacenter: id_of(self.datacenter), attempt: RequestId([0; 16]) }
     }
@@ -254,7 +254,7 @@ impl World {
         }))
     }
 
-    /// A needle of an operation is durable.
+    /// Records that a needle of an operation is durable, and advances the operation to its next step.
     pub fn needle_stored(&mut self, operation_index: usize, volume: VolumeId, span: Range<u64>, stamp: Timestamp) {
         let length = u32::try_from(span.end - span.start).expect("small needles");
         let fid = Fid { volume, key: NeedleKey(operation_index as u64), cookie: Cookie(7) };
@@ -327,7 +327,8 @@ impl World {
         }
     }
 
-    /// A step of an operation was refused before it was proposed.
+    /// Ends an operation whose step was refused before it was proposed. If an earlier attempt of the step had an
+    /// unknown outcome, the operation ends as `Unknown`.
     pub fn refused(&mut self, operation_index: usize) {
         let operation = &mut self.operations[operation_index];
         if operation.state == State::Running {
@@ -336,8 +337,8 @@ impl World {
         }
     }
 
-    /// It is unknown whether a step was committed: the step is retried (retry-under-request-id), or the operation ends
-    /// as unknown.
+    /// Handles a step that may or may not have been committed. Either the step is retried (retry-under-request-id), or
+    /// the operation ends as unknown.
     pub fn outcome_unknown(&mut self, operation_index: usize) {
         let is_retried = self.rng.chance(750);
         let operation = &mut self.operations[operation_index];
@@ -356,7 +357,7 @@ impl World {
     }
 }
 
-/// An ETag that contains its operation; `part` is zero for an object without parts.
+/// Returns an ETag that encodes the operation's index and the part number. `part` is zero for an object without parts.
 pub fn etag_of(operation_index: usize, part: u16) -> String {
     format!("{operation_index:024x}{part:08x}")
 }

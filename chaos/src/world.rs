@@ -1,7 +1,7 @@
 //! The world of one run: its whole state, the queue of future events, and the loop that processes one event at a time.
 //!
-//! The effect of each event is implemented in the module of its subject. Invariants: events of the same millisecond are
-//! processed in the order in which they were scheduled; every event is in the trace.
+//! Each event is handled in the module that simulates the affected component. Invariants: events of the same
+//! millisecond are processed in the order in which they were scheduled; every event is in the trace.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -171,13 +171,14 @@ pub struct World {
     pub keys: Vec<ObjectKey>,
     pub partitions: usize,
     pub tally: Tally,
-    /// The last unique number for calls and other identifiers.
+    /// The number that `name` returned last. These numbers are unique, and identify calls, for example.
     pub names: u64,
     /// The run is over: everything is fully replicated.
     pub converged: bool,
     /// When all links, disks and clocks were healed.
     pub healed_at_ms: Option<u64>,
-    /// The largest lead over true time of any clock that its guard accepted.
+    /// The furthest that any node's clock has been ahead of true time, in milliseconds. Only offsets that the node's
+    /// clock guard accepted are counted.
     pub believed_offset_ms_max: i64,
     pub disk_copies: BTreeMap<usize, DiskCopy>,
     /// The bucket deletions and home moves in progress, by call number.
@@ -249,7 +250,7 @@ impl World {
         self.options.bug == Some(PlantedBug::Shell(mistake))
     }
 
-    /// The planted bug in the shipped code of this run, if any.
+    /// The bug that this run plants in the production code, if any.
     pub fn plant(&self) -> Sown {
         Sown::new(self.options.bug)
     }
@@ -283,7 +284,7 @@ impl World {
         &mut self.datacenters[place.datacenter].groups[place.group]
     }
 
-    /// Processes the next event; false if the queue is empty.
+    /// Processes the next event. Returns false if the queue is empty.
     pub fn step(&mut self) -> Checked<bool> {
         let Some(Reverse(Scheduled { at_ms, order, event })) = self.queue.pop() else { return Ok(false) };
         self.now_ms = at_ms;

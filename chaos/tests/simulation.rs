@@ -1,4 +1,5 @@
-//! Runs the simulation with many seeds: `SEEDS=n` of them (500 by default), or only the one in `SEED=k`.
+//! Runs the simulation with many seeds. The environment variable `SEEDS` sets the number of seeds (500 by default).
+//! `SEED=k` runs only seed k.
 //!
 //! Invariant: a run of many seeds passes only if every fault occurred and every checker ran.
 

@@ -39,7 +39,7 @@ def needed_packages():
     own = own_dependencies()
 
     def resolve(text):
-        """A dependency is `name`, or `name version` if Cargo.lock has several versions of the crate."""
+        """Finds the package for a dependency: `name`, or `name version` if Cargo.lock has several versions."""
         name, _, version = text.partition(" ")
         return next(package for package in by_name[name] if version in ("", package["version"]))
 

@@ -3,14 +3,15 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Why a datagram was dropped, in the order of the checks.
+/// Why a datagram was dropped. The variants are in the order in which the checks run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DropReason {
     /// Longer than any datagram that we send.
     Oversize,
-    /// Too short to hold a seal.
+    /// Too short to contain a nonce, a header and an authentication tag.
     Truncated,
-    /// Cannot be decrypted with our key: garbage, another key, or a flipped or missing byte.
+    /// Cannot be decrypted with our key. The datagram is garbage, was encrypted with another key, or has a changed or
+    /// missing byte.
     Unsealed,
     /// Decrypts, but has a version that this program does not know.
     Version,
@@ -20,7 +21,7 @@ pub enum DropReason {
     WrongCluster,
     /// The sender's clock is too far ahead of ours.
     Future,
-    /// Sent too long ago by our clock.
+    /// According to our clock, the datagram was sent too long ago.
     Stale,
     /// The datagram was accepted before, is too old for the replay window, comes from an earlier boot of its sender, or
     /// was sent by this node.

@@ -1,4 +1,4 @@
-//! The key that seals the gossip of one datacenter.
+//! The key that seals (encrypts and authenticates) the gossip of one datacenter.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 /// HKDF's salt: separates this key from any other that is derived from the cluster's secret.
 const SALT: &[u8] = b"meridian gossip key v1";
 
-/// An AES-256-GCM key. Never printed, wiped when dropped.
+/// An AES-256-GCM key. It is never printed, and it is wiped from memory when it is dropped.
 ///
 /// Nonces are 96 random bits. For up to 2^32 datagrams under one key, the probability of a repeated nonce stays below
 /// 2^-32. A datacenter of 100 nodes takes months to send that many. Each datacenter has its own key.
@@ -21,7 +21,7 @@ pub struct GossipKey(Zeroizing<[u8; Self::LENGTH]>);
 impl GossipKey {
     pub const LENGTH: usize = 32;
 
-    /// From 32 random bytes.
+    /// Creates a key from 32 random bytes.
     pub fn new(bytes: [u8; Self::LENGTH]) -> Self {
         Self(Zeroizing::new(bytes))
     }

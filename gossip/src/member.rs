@@ -14,7 +14,7 @@ pub const VALUE_LENGTH_MAX: usize = 1024;
 /// Maximum number of keys per node. A node's values are sent to every other node, so keep them small.
 pub const KEYS_MAX: usize = 64;
 
-/// A node as gossip knows it, in its latest boot.
+/// What gossip knows about the latest boot of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     pub datacenter: DatacenterId,
@@ -56,8 +56,7 @@ pub trait Membership: Send + Sync + 'static {
 
     /// Publishes a value of this node; the others receive it within a few gossip intervals.
     ///
-    /// # Errors
-    /// The limit that is exceeded.
+    /// # Errors `ValueError` names the limit that was exceeded.
     fn set(&self, key: &str, value: &str) -> Result<(), ValueError>;
 }
 

@@ -1,10 +1,11 @@
-//! Membership by chitchat over the sealed transport.
+//! Implements membership with the `chitchat` crate, over the sealed (encrypted and authenticated) transport.
 //!
-//! There are two tasks: chitchat's own, which gossips, and one of ours, which keeps the list of members up to date and
-//! passes on what this node publishes. Both end with `shutdown` or when the membership is dropped.
+//! There are two tasks. chitchat's own task gossips. Our task keeps the list of members up to date, and passes this
+//! node's published values to chitchat. Both tasks end with `shutdown` or when the membership is dropped.
 //!
-//! chitchat identifies a node by a text, its `node_id`: ours is `DATACENTER.NODE.NAME`. The node's boot counter serves
-//! as chitchat's `generation_id`, so that a restarted node is distinguished from its earlier boot at once.
+//! chitchat identifies a node by a string, its `node_id`. We use the format `DATACENTER.NODE.NAME`. The node's boot
+//! counter serves as chitchat's `generation_id`, so that a restarted node is distinguished from its earlier boot at
+//! once.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,15 +41,16 @@ const CLOCK_DIFFERENCE_MS_MAX_DEFAULT: u64 = 60_000;
 const DEAD_AFTER_MEAN_INTERVALS: f64 = 12.0;
 /// The number of heartbeats over which the mean is taken.
 const HEARTBEATS_KEPT: usize = 128;
-/// A pause of more than this many intervals counts as a failure and is not a sample of the mean.
+/// A gap between heartbeats of more than this many gossip intervals counts as a failure. It is left out of the mean
+/// heartbeat interval.
 const SAMPLE_INTERVALS_MAX: u32 = 10;
 /// A dead node is forgotten after 15 minutes. Until then its entry is part of every message.
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(15 * 60);
-/// How often the list of members is refreshed even without a change notification from chitchat, which sends none when
-/// it forgets a dead node.
+/// How often the list of members is refreshed without a change notification. This is needed because chitchat sends no
+/// notification when it forgets a dead node.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns the current time; in a node it is the clock of `env`.
+/// Returns the current time. A node passes in the clock of `node/env`.
 pub type WallClock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// The configuration of a member.
@@ -65,7 +67,7 @@ pub struct GossipConfig {
     pub listen: SocketAddr,
     /// The address that others send to, if it is not `listen`. Port 0 stands for the bound port.
     pub advertise: Option<SocketAddr>,
-    /// Where to find the first members, as `HOST:PORT`. This node's own address among them is harmless.
+    /// The addresses of the members to contact first, as `HOST:PORT`. The list may include this node's own address.
     pub seeds: Vec<String>,
     pub keys: GossipKeys,
     pub interval: Duration,
@@ -109,7 +111,8 @@ pub enum GossipError {
     Start(String),
 }
 
-/// Membership by chitchat. Dropping it stops it, too, without waiting.
+/// Implements `Membership` with chitchat. Dropping the value stops gossip like `shutdown`, but does not wait until the
+/// socket is closed.
 pub struct ChitchatMembership {
     own: Arc<Own>,
     members: watch::Receiver<Vec<Member>>,
@@ -200,7 +203,7 @@ impl Membership for ChitchatMembership {
     }
 }
 
-/// The address given to others: `advertise`, or the bound one.
+/// Returns the address that other nodes send to: `advertise` if it is set, otherwise the bound address.
 fn advertised(bound: SocketAddr, advertise: Option<SocketAddr>) -> Result<SocketAddr, GossipError> {
     let mut address = advertise.unwrap_or(bound);
     if address.port() == 0 {
@@ -230,7 +233,7 @@ fn chitchat_config(config: &GossipConfig, bound: SocketAddr, address: SocketAddr
     }
 }
 
-/// Keeps the list of members up to date and passes on what this node publishes, until it is stopped.
+/// Keeps the list of members up to date and passes this node's published values to chitchat. Runs until it is stopped.
 async fn keep(
     handle: ChitchatHandle,
     own: Arc<Own>,
@@ -271,7 +274,7 @@ async fn keep(
     }
 }
 
-/// Sets only what has changed: each `set` is a new version that is sent to every node.
+/// Sets only the values that have changed, because each `set` creates a new version that is sent to every node.
 fn say(state: &mut NodeState, values: &OwnValues) {
     for (key, value) in values.iter() {
         if state.get(key) != Some(value) {
@@ -280,7 +283,7 @@ fn say(state: &mut NodeState, values: &OwnValues) {
     }
 }
 
-/// Every known node in its latest boot, ordered by (datacenter, node).
+/// Lists the latest boot of every known node, ordered by (datacenter, node).
 fn list(chitchat: &Chitchat) -> Vec<Member> {
     let live: BTreeSet<&ChitchatId> = chitchat.live_nodes().collect();
     let mut members: BTreeMap<(DatacenterId, NodeId), Member> = BTreeMap::new();

@@ -4,7 +4,8 @@
 //! Only datagrams that were decrypted and authenticated reach this module, so that an outsider can't move a window or
 //! fill the memory.
 
-/// How far behind the greatest sequence a datagram may still arrive, in datagrams.
+/// The size of the window. A late datagram is accepted only if its sequence number is less than this far below the
+/// greatest one seen.
 pub(crate) const WINDOW_LENGTH: u64 = u128::BITS as u64;
 
 /// The sequences seen from one sender in one of its boots.
@@ -23,8 +24,8 @@ impl ReplayWindow {
         Self { boot_counter: 0, greatest: 0, seen: 1 }
     }
 
-    /// Accepts a sequence once: returns false for one that was seen before, is too far behind, or is of an earlier
-    /// boot. A later boot starts a new window and ends the earlier ones permanently.
+    /// Accepts each sequence number once. Returns false if the number was seen before, is below the window, or belongs
+    /// to an earlier boot. A later boot starts a new window, and all earlier boots are refused from then on.
     pub(crate) fn take(&mut self, boot_counter: u64, sequence: u64) -> bool {
         if boot_counter < self.boot_counter {
             return false;
@@ -93,7 +94,8 @@ mod tests {
     }
 
     proptest! {
-        /// Compares the window with a plain set: nothing is accepted twice, and everything within the window once.
+        /// Compares the window with a plain set: no sequence number is accepted twice, and each one within the window
+        /// is accepted once.
         #[test]
         fn replay_window_behaves_like_a_set(sequences in proptest::collection::vec(1u64..400, 1..300)) {
             let (mut window, mut taken, mut greatest) = (ReplayWindow::new(), BTreeSet::new(), 0);

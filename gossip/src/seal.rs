@@ -8,13 +8,13 @@
 //!         | sequence u64 | sent at u64                                     (all numbers little-endian)
 //! ```
 //!
-//! Everything but the nonce is under the seal: an outsider learns neither which nodes communicate nor how often a node
+//! Everything except the nonce is encrypted, so an outsider learns neither which nodes communicate nor how often a node
 //! has started. The version is first in the header, so that later versions may change the remaining fields. A message
-//! that does not fit one datagram is sent in parts, each with its own seal and sequence.
+//! that does not fit one datagram is sent in parts, each of which is sealed separately and has its own sequence number.
 //!
 //! This module reads no clock: the time is passed in. Invariants: the checks run in the order of `DropReason`, the
-//! cheap ones first, and nothing is trusted before the seal is opened; a sequence is never reused within one boot of a
-//! node.
+//! cheap ones first, and nothing is trusted before it is decrypted and authenticated; a sequence is never reused within
+//! one boot of a node.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ const TAG_LENGTH: usize = 16;
 const HEADER_LENGTH: usize = 48;
 /// The bytes that the seal adds to a part of a message.
 const OVERHEAD: usize = NONCE_LEN + HEADER_LENGTH + TAG_LENGTH;
-/// The largest datagram, sent or accepted. It is half of UDP's maximum, since larger datagrams are split into IP
-/// fragments anyway; a longer one is dropped before decryption.
+/// The largest datagram, sent or accepted. It is half of UDP's maximum. A higher limit would gain little, because large
+/// datagrams are split into IP fragments anyway. A datagram above the limit is dropped before decryption.
 pub(crate) const DATAGRAM_SIZE_MAX: usize = 32 << 10;
 const PART_SIZE_MAX: usize = DATAGRAM_SIZE_MAX - OVERHEAD;
 /// Maximum number of parts of a message. chitchat's own limit is 65,507 bytes.
@@ -56,7 +56,7 @@ impl Sender {
     }
 }
 
-/// The fields under the seal before the message.
+/// The fields that precede the message. They are encrypted together with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Header {
     part: u8,
@@ -178,7 +178,7 @@ impl Sealer {
     }
 }
 
-/// The state of a sender: its window, and a message of which parts are still missing.
+/// The state kept for one sender: its replay window, and its partly received message, if any.
 struct SenderState {
     window: ReplayWindow,
     /// The value of `Opener::taken` at this sender's last datagram. The sender with the lowest value is evicted first.
@@ -193,7 +193,7 @@ struct Pending {
     message: Vec<u8>,
 }
 
-/// Opens the datagrams that this node receives.
+/// Opens (decrypts and checks) the datagrams that this node receives.
 pub(crate) struct Opener {
     /// Holds several keys during a key rotation.
     aeads: Vec<LessSafeKey>,
@@ -217,8 +217,7 @@ impl Opener {
 
     /// Returns the message of a datagram; `None` for a part that is not the last. Overwrites `datagram`.
     ///
-    /// # Errors
-    /// Why the datagram is dropped.
+    /// # Errors `DropReason` says why the datagram is dropped.
     pub(crate) fn open(&mut self, now: Timestamp, datagram: &mut [u8]) -> Result<Option<Vec<u8>>, DropReason> {
         if datagram.len() > DATAGRAM_SIZE_MAX {
             return Err(DropReason::Oversize);

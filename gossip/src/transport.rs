@@ -1,4 +1,4 @@
-//! chitchat's transport over one UDP socket, with every datagram sealed.
+//! Implements chitchat's transport over one UDP socket. Every datagram is sealed (encrypted and authenticated).
 //!
 //! Invariants: neither `send` nor `recv` ever returns an error. An error from `recv` would end the gossip task
 //! permanently, and an error from `send` would add a log line each second while a peer is down. Both count errors
@@ -37,7 +37,8 @@ impl SealedTransport {
         clock: WallClock,
         counters: Arc<GossipCounters>,
     ) -> Self {
-        // One byte more than the largest datagram, so that a truncated datagram is distinguished from one that fits.
+        // One byte more than the largest datagram, so that an oversized datagram can be detected. The socket silently
+        // truncates a datagram to the size of the buffer.
         let buffer = vec![0; DATAGRAM_SIZE_MAX + 1];
         let (keys, plain) = ((keys, None), Vec::new());
         Self(Mutex::new(Some(SealedSocket { socket, sealer, opener, keys, clock, counters, buffer, plain })))
@@ -56,7 +57,7 @@ struct SealedSocket {
     socket: UdpSocket,
     sealer: Sealer,
     opener: Opener,
-    /// The keys, and the version of them that `sealer` and `opener` use.
+    /// The shared key list, and the version of that list that `sealer` and `opener` currently use.
     keys: (GossipKeys, Option<u64>),
     clock: WallClock,
     counters: Arc<GossipCounters>,
@@ -115,7 +116,7 @@ impl Socket for SealedSocket {
             let (length, from) = match self.socket.recv_from(&mut self.buffer).await {
                 Ok(received) => received,
                 Err(error) => {
-                    // An ICMP "port unreachable" of a peer that is down is reported here too.
+                    // An ICMP "port unreachable" error from a peer that is down is reported here too.
                     self.counters.count_receive_failed();
                     debug!(%error, "gossip socket failed to receive");
                     tokio::time::sleep(RECEIVE_BACKOFF).await;

@@ -1,4 +1,5 @@
-//! Members over real loopback UDP: which nodes are seen, which are not, and what is dropped.
+//! Runs members over real UDP sockets on the loopback interface. Tests which nodes see each other, and which datagrams
+//! are dropped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

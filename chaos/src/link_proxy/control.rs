@@ -96,7 +96,7 @@ impl LinkControl {
         self.change(|now| now.way_mut(direction).flow = flow);
     }
 
-    /// Opens both directions, and new connections work again. Delay and rate are unchanged.
+    /// Opens both directions and ends a blackhole, so that new connections work again. Delay and rate are unchanged.
     pub fn heal(&self) {
         self.change(|now| {
             Direction::BOTH.into_iter().for_each(|direction| now.way_mut(direction).flow = Flow::Open);
@@ -118,8 +118,8 @@ impl LinkControl {
         }
     }
 
-    /// New connections are accepted and never get a response. Open ones continue. Connections that were accepted
-    /// meanwhile stay silent even after a heal.
+    /// New connections are accepted and never get a response. Connections that are already open continue to work.
+    /// Connections that are accepted during the blackhole stay silent even after `heal`.
     pub fn blackhole(&self) {
         self.change(|now| now.is_blackhole = true);
     }

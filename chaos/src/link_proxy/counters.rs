@@ -41,7 +41,7 @@ pub(super) struct DirectionTally {
     lost: AtomicU64,
 }
 
-/// Counts a connection as open until it is dropped.
+/// A connection counts as open until this guard is dropped.
 pub(super) struct Open<'a>(&'a AtomicUsize);
 
 impl Drop for Open<'_> {

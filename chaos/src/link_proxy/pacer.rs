@@ -13,7 +13,7 @@ pub(super) struct Pacer {
 }
 
 impl Pacer {
-    /// Reserves the line for `size` bytes; returns the time at which the last of them is transmitted.
+    /// Reserves the link for `size` bytes; returns the time at which the last of them is transmitted.
     pub fn reserve(&self, now: Instant, size: usize, bytes_per_s: NonZeroU64) -> Instant {
         let mut free_at = self.free_at.lock().expect("nothing panics while it holds the lock");
         let from = free_at.map_or(now, |at| at.max(now));

@@ -3,8 +3,8 @@
 //! The end of a connection is treated like bytes: a FIN or an RST reaches the other side after the bytes that were sent
 //! before it, and waits or is lost with them.
 //!
-//! Invariants: at most `BUFFER_SIZE_MAX` plus `EARLY_SIZE_MAX` bytes and `PIECES_MAX` pieces are in transit; nothing is
-//! delivered after lost bytes; if the receiver disconnects, the sender's bytes are still read.
+//! Invariants: at most `BUFFER_SIZE_MAX` plus `EARLY_SIZE_MAX` bytes and `PIECES_MAX` pieces are in transit; once bytes
+//! are lost, no later bytes are delivered; if the receiver disconnects, the sender's bytes are still read.
 
 use std::sync::Arc;
 
@@ -19,9 +19,10 @@ use super::counters::DirectionTally;
 use super::pacer::Pacer;
 use super::{BUFFER_SIZE_MAX, Link};
 
-/// Maximum size of one piece: small enough to share a slow line fairly.
+/// Bytes are read and delivered in pieces of at most this size. It is small enough for several connections to share a
+/// slow link fairly.
 const PIECE_SIZE_MAX: usize = 16 << 10;
-/// Maximum number of pieces in transit, which also limits a stream of single bytes.
+/// Maximum number of pieces in transit. This bounds the queue even if each piece contains only one byte.
 const PIECES_MAX: usize = 4096;
 
 /// A connection that ends with RST.
@@ -65,7 +66,8 @@ impl<'a> Pump<'a> {
         Self { direction, settings: link.settings.subscribe(), tally: link.tally.of(direction), pacer }
     }
 
-    /// Delivers `early`, the bytes received during the handshake, and then all others until the sender closes.
+    /// Delivers `early`, the bytes received during the handshake, and then all further bytes until the sender closes
+    /// the connection.
     pub async fn carry(self, early: Vec<u8>, from: ReadHalf<'_>, to: WriteHalf<'_>) -> Result<(), Broken> {
         let (sender, receiver) = mpsc::channel(PIECES_MAX);
         let taker = Taker { direction: self.direction, settings: self.settings.clone(), tally: self.tally, sender };
@@ -135,8 +137,8 @@ impl Taker<'_> {
     async fn take(self, early: Vec<u8>, mut from: ReadHalf<'_>) -> Result<(), Broken> {
         let room = Arc::new(Semaphore::new(BUFFER_SIZE_MAX));
         if !early.is_empty() {
-            // These bytes were counted when they arrived. They take no permit, so the buffer may exceed its limit by up
-            // to `EARLY_SIZE_MAX`.
+            // These bytes were added to the counters when they arrived. They take no permit from `room`, so the buffer
+            // may exceed its limit by up to `EARLY_SIZE_MAX`.
             self.send(Content::Bytes(early.into()), None).await;
         }
         let mut buffer = vec![0; PIECE_SIZE_MAX];

@@ -15,7 +15,7 @@ use super::{BUFFER_SIZE_MAX, Direction, Flow, LinkCounters, LinkProxy};
 /// Timeout of every wait in these tests. It is far longer than needed.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A server that returns its accepted connections, behind a proxy.
+/// A listening socket behind a proxy. The test controls both ends of each connection.
 struct Line {
     listener: TcpListener,
     proxy: LinkProxy,

@@ -101,7 +101,7 @@ fn another_key_cluster_or_version_is_dropped_and_counted() {
     }
 }
 
-/// A datagram under the right key with one changed byte in its header.
+/// Builds a datagram that is encrypted with the right key, but has one changed byte in its header.
 fn forge(at: usize, value: u8) -> Vec<u8> {
     let header =
         Header { part: 0, parts: 1, sender: sender(9, 1), cluster: ClusterId([5; 16]), sequence: 1, sent_at: now() };

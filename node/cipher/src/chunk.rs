@@ -41,10 +41,9 @@ impl ChunkCipher {
         Self { key: LessSafeKey::new(key), plain_length }
     }
 
-    /// Returns the stored bytes of the whole chunk.
+    /// Encrypts the whole chunk, and returns the bytes to store.
     ///
-    /// # Panics
-    /// Unless `plain` has the length that the cipher was created for.
+    /// # Panics If the length of `plain` differs from the length that the cipher was created for.
     pub fn seal(&self, plain: &[u8]) -> Vec<u8> {
         assert_eq!(plain.len(), self.plain_length as usize, "the cipher was created for another chunk length");
         let stored = stored_length(self.plain_length).expect("a chunk is far below the limit");
@@ -58,10 +57,9 @@ impl ChunkCipher {
         sealed
     }
 
-    /// Returns the plain bytes of a window, given its stored bytes.
+    /// Decrypts a range of the chunk. `stored` must hold the encrypted blocks at `window.stored`.
     ///
-    /// # Errors
-    /// `Forged` unless every byte is authentic and at its position.
+    /// # Errors `Forged` if any byte was changed, is missing, or was moved from another position.
     pub fn open(&self, window: &Window, stored: &[u8]) -> Result<Vec<u8>, Forged> {
         if stored.len() != window.stored.len() {
             return Err(Forged);
@@ -86,7 +84,7 @@ impl ChunkCipher {
     }
 }
 
-/// Eight zero bytes and the number of the block.
+/// The nonce consists of eight zero bytes followed by the block number.
 fn nonce(block: u32) -> Nonce {
     let mut nonce = [0; NONCE_LEN];
     nonce[NONCE_LEN - 4..].copy_from_slice(&block.to_be_bytes());
@@ -115,7 +113,7 @@ mod tests {
         cipher.open(&window(0..plain, plain).unwrap(), stored)
     }
 
-    /// These bytes are on disk and never change; a new form gets a new version.
+    /// This encoding is stored on disk and must never change. A different encoding needs a new format version.
     #[test]
     fn golden_bytes() {
         let sealed = DataKey::new([7; 32]).chunk(place(9, 0, 0), 4).seal(b"hush");

@@ -29,7 +29,7 @@ pub struct ChunkPosition {
     pub index: u32,
 }
 
-/// Encrypts one object. Created from 32 random bytes that nothing else uses.
+/// The key that encrypts one object. Create it from 32 random bytes that are used for nothing else.
 #[derive(Clone)]
 pub struct DataKey(Zeroizing<[u8; DATA_KEY_LENGTH]>);
 
@@ -62,7 +62,8 @@ impl DataKey {
         ChunkCipher::new(context.sign().as_ref(), plain_length)
     }
 
-    /// Replaces the MD5 of the plain bytes in an ETag, so that the ETag reveals nothing about them.
+    /// Returns a keyed hash of `md5`, the MD5 of the plain bytes. The ETag contains this hash instead of the MD5, so
+    /// that it reveals nothing about the plain bytes.
     pub fn etag(&self, md5: [u8; ETAG_LENGTH]) -> [u8; ETAG_LENGTH] {
         let mut context = hmac::Context::with_key(&self.mac());
         context.update(ETAG_LABEL);

@@ -18,12 +18,12 @@ pub const BLOCK_SIZE: u32 = 64 << 10;
 pub const TAG_SIZE: u32 = 16;
 const FRAME_SIZE: u32 = BLOCK_SIZE + TAG_SIZE;
 
-/// Bytes of a stored chunk with `plain` plain bytes. `None` if the result does not fit into a `u32`.
+/// The stored length of a chunk whose plaintext has `plain` bytes. `None` if the result does not fit into a `u32`.
 pub fn stored_length(plain: u32) -> Option<u32> {
     plain.checked_add(plain.div_ceil(BLOCK_SIZE).checked_mul(TAG_SIZE)?)
 }
 
-/// Plain bytes of a stored chunk of `stored` bytes. `None` if no chunk has that length.
+/// The plaintext length of a chunk that is stored in `stored` bytes. `None` if no chunk can have that stored length.
 pub fn plain_length(stored: u32) -> Option<u32> {
     let blocks = stored.div_ceil(FRAME_SIZE);
     let last = stored % FRAME_SIZE;
@@ -33,20 +33,21 @@ pub fn plain_length(stored: u32) -> Option<u32> {
     Some(stored - blocks * TAG_SIZE)
 }
 
-/// The stored bytes that contain a range of plain ones.
+/// The part of a stored chunk that must be read to decrypt a requested range of the plaintext.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Window {
-    /// Whole blocks of the stored chunk.
+    /// The byte range to read from the stored chunk. It consists of whole blocks.
     pub stored: Range<u32>,
-    /// The number of the first of them.
+    /// The number of the first block in `stored`.
     pub first_block: u32,
-    /// Plain bytes of the first block before the range.
+    /// How many plain bytes of the first block precede the requested range.
     pub skip: u32,
-    /// Plain bytes of the range.
+    /// The length of the requested range, in plain bytes.
     pub take: u32,
 }
 
-/// The blocks that contain `range` of a chunk with `plain` plain bytes. `None` for an empty range or one past the end.
+/// The blocks that contain `range` of a chunk with `plain` plain bytes. `None` if the range is empty or extends beyond
+/// the end of the chunk.
 pub fn window(range: Range<u32>, plain: u32) -> Option<Window> {
     if range.start >= range.end || range.end > plain {
         return None;

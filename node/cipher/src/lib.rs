@@ -6,12 +6,12 @@
 //! data key ── HMAC-SHA256(position of the chunk, its length) ── key of the chunk ── AES-256-GCM(nonce = block number)
 //! ```
 //!
-//! This crate generates no random bytes, stores nothing and has no master key: `meridian-object` seals data keys.
-//! docs/formats/encrypted-chunks.md describes the layout.
+//! This crate generates no random bytes, stores nothing and has no master key: `meridian-object` encrypts the data
+//! keys. docs/formats/encrypted-chunks.md describes the layout.
 //!
 //! Invariants: a nonce is used once under one key, because a chunk's key depends on its fid (its storage address), and
-//! fids are never reused. Decryption fails for bytes of another object, chunk, block or length. Nothing is returned
-//! unless all of it is authentic. Keys are wiped when they are dropped and never shown by `Debug`.
+//! fids are never reused. Decryption fails for bytes of another object, chunk, block or length. Decryption returns data
+//! only if all of it is authentic. Keys are wiped when they are dropped and never shown by `Debug`.
 
 mod chunk;
 mod data_key;

@@ -1,9 +1,9 @@
-//! Tracks which volume and mirror rows were changed by commands. A node rereads only these rows, because it may know
-//! 100,000 of them, and commands are applied every second.
+//! Tracks which volume and mirror rows were changed by commands. A node rereads only these rows, because a full read
+//! would be too slow: there may be 100,000 rows, and commands are applied every second.
 //!
-//! Tracking relies on `ControlState::registry_version`, which each change of such a row increments. The version in a
-//! view is compared with the recorded version. This detects a state that was replaced by a copy from another node,
-//! without applying the commands.
+//! Tracking relies on `ControlState::registry_version`, which each change of such a row increments. The version in the
+//! stored rows is compared with the last version that was tracked. They differ if the state was replaced by a copy from
+//! another node. No commands were applied in that case, so the changes are unknown.
 //!
 //! Invariant: the changes between two versions are either known completely or reported as unknown.
 
@@ -62,7 +62,7 @@ pub(crate) struct Changes(Mutex<Noted>);
 
 #[derive(Default)]
 struct Noted {
-    /// All changes after the first version and up to the second are in `rows`.
+    /// The pair `(from, through)`. `rows` holds all changes after version `from`, up to and including `through`.
     versions: Option<(u64, u64)>,
     /// The version that each change led to, and the row's key.
     rows: VecDeque<(u64, Vec<u8>)>,

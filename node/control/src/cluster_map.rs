@@ -6,7 +6,7 @@
 //! configuration are gone.
 //!
 //! Invariants:
-//! - The id and the name of a node are never given to another one: removed nodes stay in the map.
+//! - The id and the name of a node are never reused. To ensure this, removed nodes stay in the map.
 //! - A map is replaced only by one with a higher version.
 //! - A node is removed only when no volume, no mirror and no raft group needs it, or when it is lost.
 
@@ -34,7 +34,7 @@ pub enum NodeState {
     Member,
     /// Its data moves to other nodes.
     Leaving,
-    /// Its certificate is refused.
+    /// No longer part of the datacenter. Its certificate is refused.
     Removed,
 }
 
@@ -55,7 +55,7 @@ pub struct NodeAddresses {
     /// The node's name, rack and addresses inside its datacenter. Its certificate contains the same name.
     pub info: NodeInfo,
     pub gossip: String,
-    /// The gRPC and the bulk port as nodes of other datacenters reach them.
+    /// The addresses at which nodes of other datacenters reach the gRPC port and the bulk port.
     pub grpc_outside: String,
     pub bulk_outside: String,
 }
@@ -81,7 +81,7 @@ pub struct PartitionMembers {
 pub struct GroupMap {
     /// The voters of the control group and of the catalog; the first one is the preferred leader.
     pub control: Vec<NodeId>,
-    /// The nodes that follow both groups without a vote.
+    /// The nodes that replicate the control group and the catalog, but do not vote.
     pub learners: Vec<NodeId>,
     /// The replicas of each partition, in order.
     pub partitions: Vec<PartitionMembers>,
@@ -136,8 +136,7 @@ impl DatacenterMap {
         Row::Map(self.clone()).encode()
     }
 
-    /// # Errors
-    /// `Damaged` when these are not the bytes of a map.
+    /// # Errors `Damaged` when `bytes` is not a valid encoded map.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
         match Row::decode_any(bytes) {
             Ok(Row::Map(map)) => Ok(map),
@@ -203,8 +202,8 @@ pub(crate) fn learn(
     Ok(committed(view, state))
 }
 
-/// Adds a node under an id that no other node has ever had. A repeated command changes nothing until the node has
-/// started.
+/// Adds a node under an id that no other node has ever had. Until the node has started, a repeated command returns the
+/// same id and changes nothing. After that, it is refused with `NameTaken`.
 pub(crate) fn add_node(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -231,7 +230,8 @@ pub(crate) fn add_node(
     Ok(Response::NodeAdded(id))
 }
 
-/// A node that registers becomes a member; part of `RegisterNode`. Returns whether the map has changed.
+/// Updates the map for `RegisterNode`: a joining node becomes a member, and the node's `info` is stored. Returns
+/// whether the map has changed.
 pub(crate) fn join(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId, info: &NodeInfo) -> Result<bool, Failure> {
     let Some(mut map) = read_map(view, own)? else { return Ok(false) };
     let Some(known) = map.nodes.iter_mut().find(|known| known.id == node) else {
@@ -315,7 +315,7 @@ fn is_needed(view: &Overlay<'_>, node: NodeId) -> Result<bool, Failure> {
     Ok(false)
 }
 
-/// Marks the node as lost; part of `LoseNode`.
+/// Updates the map for `LoseNode`: the lost node is marked as `Removed`.
 pub(crate) fn lose(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId) -> Result<(), Failure> {
     let Some(mut map) = read_map(view, own)? else { return Ok(()) };
     if map.node(node).is_some_and(|known| known.state != NodeState::Removed) {

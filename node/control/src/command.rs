@@ -1,8 +1,10 @@
-//! Commands of the control group and the responses of `apply`: docs/formats/control.md.
+//! The commands of the control group, and the responses that its state machine returns from `apply`. See
+//! docs/formats/control.md.
 //!
-//! A command's bytes are the raft entry's payload and so are durable. Each command is safe to retry after an unknown
-//! outcome. A repeated registration is recognized by its session, and a repeated seal by its epoch. A repeated lease or
-//! creation leaves an unused range or volume behind. All other commands only move the state forward.
+//! An encoded command is the payload of a raft entry, so its encoding is stored on disk. Each command is safe to retry
+//! after an unknown outcome. A repeated registration is recognized by its session, and a repeated seal by its epoch. A
+//! repeated key lease leaves an unused range of keys, and a repeated volume creation leaves an unused volume. All other
+//! commands only move the state forward.
 //!
 //! Invariants: variants are only ever added at the end; a command contains everything that `apply` needs.
 
@@ -23,16 +25,16 @@ const RESPONSE_VERSION: u8 = 1;
 /// A change of the control group's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Accepted if the boot counter is above the registered one, or as a retry with the same session and counter
-    /// (rollback-detected).
+    /// Registers a node that has started. Its boot counter must be above the registered one, unless the command is a
+    /// retry with the same session and counter (rollback-detected).
     RegisterNode { node: NodeId, info: NodeInfo, boot_counter: u64, session: RequestId },
     /// Records the boot counter of a node of another datacenter. Refused if the counter has decreased within one
     /// incarnation (rollback-detected).
     RegisterPeer(PeerRecord),
     /// Reserves the next `count` needle keys for `node`. They are never issued again (ids-issued-once).
     LeaseKeys { node: NodeId, count: u64 },
-    /// Registers a volume under the next id (ids-issued-once). `created` is the proposer's stamp; refused unless it is
-    /// above the registry's closed timestamp (closed-before-watermark).
+    /// Registers a volume under the next id (ids-issued-once). `created` is the proposer's stamp. The command is
+    /// refused unless that stamp is above the registry's closed timestamp (closed-before-watermark).
     CreateVolume {
         code: ReplicaCode,
         primary: NodeId,
@@ -42,37 +44,39 @@ pub enum Command {
     },
     /// The volume's files were created. From now on the volume may accept appends, and a missing file is a loss.
     OpenVolume { volume: VolumeId },
-    /// Fences the volume: no append under `epoch` is acknowledged any more (seal-keeps-acknowledged). Repeating the
-    /// command with the resulting epoch changes nothing.
+    /// Fences the volume: no append under `epoch` is acknowledged any more (seal-keeps-acknowledged). The volume's
+    /// epoch is incremented. Repeating the same command changes nothing.
     BeginSeal { volume: VolumeId, epoch: Epoch },
     /// Sets the final length of the volume. Every complete replica of `epoch` that replied has at least `length` bytes.
     FinishSeal { volume: VolumeId, epoch: Epoch, length: u64 },
     /// Promises that no further volume is created with a stamp at or below `at` (closed-before-watermark).
     CloseRegistry { at: Timestamp },
-    /// One node's replication progress for all sources; `partitions` is the cluster's number of partitions. `close`
-    /// closes the registry like `CloseRegistry`. A datacenter's watermark is the minimum over its nodes and partitions
-    /// (closed-before-watermark).
+    /// Reports one node's replication progress for all source datacenters. `partitions` is the cluster's number of
+    /// partitions. `close` closes the registry like `CloseRegistry`. A datacenter's watermark is the minimum over its
+    /// nodes and partitions (closed-before-watermark).
     Report { node: NodeId, partitions: u16, reports: Vec<NodeReport>, close: Option<Timestamp> },
     /// Assigns mirrors of other datacenters' volumes to a node. A mirror that is already assigned stays on its node.
     AssignMirrors { volumes: Vec<VolumeId>, node: NodeId },
     /// Stops or resumes the placement of new volumes on a node.
     DrainNode { node: NodeId, draining: bool },
-    /// The disks of this datacenter went back in time (ids-issued-once, rollback-detected). Every volume of `node` that
-    /// could accept appends is fenced and will be sealed. Ids and keys continue far above any that may have been issued
-    /// in the lost period. Takes effect once per incarnation.
+    /// The disks of this datacenter were restored from an older copy (ids-issued-once, rollback-detected). Every volume
+    /// of `node` that could accept appends is fenced and will be sealed. Volume ids and needle keys continue far above
+    /// any that may have been issued in the lost period. Takes effect once per incarnation.
     Renew { node: NodeId, incarnation: Incarnation },
     /// Moves the listed mirrors from the node `from`, which is gone, to `to`. Mirrors on other nodes are skipped. The
     /// replication progress of `to` is reset to zero, because it does not have these mirrors yet.
     MoveMirrors { volumes: Vec<VolumeId>, from: NodeId, to: NodeId },
-    /// Seals a volume that is still `Creating` at the end of its header. Such a volume never accepted an append. Either
-    /// not all of its nodes created their files, or the node that was to create them is gone.
+    /// Seals a volume that is still `Creating`. It never accepted an append, so its final length is the size of its
+    /// header. This is needed if some of its nodes failed to create their files, or if the node that was creating the
+    /// volume is gone.
     AbandonVolume { volume: VolumeId },
     /// Every node understands the versions of commands and rows up to `to`: from now on these versions may be used, and
     /// a node with an older release refuses to start.
     RaiseFeatureLevel { to: FeatureLevel },
-    /// Begins a copy of a sealed volume; refused when it was planned on replicas that differ from the current ones.
+    /// Begins to copy a sealed volume to another node. Refused if the volume's replicas have changed since the copy was
+    /// planned.
     BeginCopy(CopyRecord),
-    /// The copy is complete: it takes the place of the replica that it was made for.
+    /// The copy on node `to` is complete. It replaces the replica that `BeginCopy` named in `replaces`.
     FinishCopy { volume: VolumeId, to: NodeId },
     /// Cancels a copy. The partial file is deleted.
     CancelCopy { volume: VolumeId, to: NodeId },
@@ -89,17 +93,18 @@ pub enum Command {
     /// The node has no live needle in these sealed volumes. A volume is dropped when all of its replicas have reported
     /// this.
     ReportEmpty { node: NodeId, volumes: Vec<VolumeId> },
-    /// The datacenters of these volumes have dropped them, so `node` deletes its mirrors.
+    /// These volumes were dropped by the datacenters that own them, so `node` deletes its mirrors.
     DropMirrors { node: NodeId, volumes: Vec<VolumeId> },
-    /// The first cluster map of this datacenter, or a newer one of another datacenter.
+    /// Stores the first cluster map of this datacenter, or a newer map of another datacenter.
     LearnMap(DatacenterMap),
     /// Adds a node to the map, under an id that was never used.
     AddNode(NodeAddresses),
     /// Marks a node as leaving, cancels that, or removes a node that is no longer needed.
     SetNodeState { node: NodeId, state: NodeState },
-    /// Sets the voters of the raft groups; refused unless the map still has the version that the change was planned on.
+    /// Sets the voters of the raft groups. `version` is the version of the cluster map when the change was planned. The
+    /// command is refused if the map has changed since.
     SetGroups { version: u64, groups: GroupMap },
-    /// As `CreateVolume`, for blobs with this time to live.
+    /// Like `CreateVolume`, but the volume holds blobs with the time to live `ttl_ms`.
     CreateExpiringVolume {
         code: ReplicaCode,
         primary: NodeId,
@@ -108,18 +113,18 @@ pub enum Command {
         created: Timestamp,
         ttl_ms: u64,
     },
-    /// Drops those of the volumes whose blobs have all expired at this time.
+    /// Drops each listed volume whose blobs have all expired by the time `at`.
     DropExpired { volumes: Vec<VolumeId>, at: Timestamp },
-    /// All disks of this datacenter were lost, and its groups are new. Ids and keys continue above any that an earlier
-    /// incarnation can have issued. No volume is created until the volumes that other datacenters mirror are known.
-    /// Takes effect once per incarnation.
+    /// All disks of this datacenter were lost, and its raft groups were created again. Volume ids and needle keys
+    /// continue above any that an earlier incarnation can have issued. No volume is created until the volumes that
+    /// other datacenters mirror are known. Takes effect once per incarnation.
     FoundAgain { incarnation: Incarnation, began: Timestamp },
-    /// Registers volumes of which only other datacenters have copies, sealed at the length of these copies. Refused
-    /// once all volumes are known.
+    /// Registers volumes that survive only as mirrors in other datacenters. Each is sealed at the length of its longest
+    /// mirror. Refused once the rebuild has passed `RebuildStage::Volumes`.
     AdoptVolumes { volumes: Vec<VolumeRecord> },
     /// The rebuild that `FoundAgain` began has reached this stage. The stage never goes back.
     AdvanceRebuild { incarnation: Incarnation, to: RebuildStage },
-    /// From now on these datacenters mirror the volumes.
+    /// Sets, for each listed volume, the datacenters that mirror it.
     SetMirrors { volumes: Vec<(VolumeId, Vec<DatacenterId>)> },
 }
 
@@ -131,7 +136,7 @@ pub enum Response {
         boot_counter: u64,
     },
     PeerRegistered(PeerRecord),
-    /// `count` keys from `first` on.
+    /// A lease of `count` consecutive needle keys, starting at `first`.
     Keys {
         first: NeedleKey,
         count: u64,
@@ -172,11 +177,11 @@ pub enum Refusal {
         current: Epoch,
     },
     WrongState(VolumeState),
-    /// The replicas or mirrors contain a duplicate or the volume's own node or datacenter, or their number does not
-    /// match the code.
+    /// The copies of the volume are invalid: a node or datacenter is listed twice, the primary is also a secondary,
+    /// this datacenter is listed as a mirror, or the number of copies does not match the replica code.
     WrongCopies,
     IdsExhausted,
-    /// A lease of no keys or of more than `KEYS_IN_LEASE_MAX`.
+    /// The lease requests zero keys, or more than `KEYS_IN_LEASE_MAX`.
     LeaseSize,
     /// The command names this datacenter as the source of a watermark or a mirror.
     OwnWatermark,
@@ -185,7 +190,7 @@ pub enum Refusal {
     /// The command was planned on replicas or a cluster map that have since changed, or it copies to a node that
     /// accepts no copies.
     StalePlan,
-    /// The node was given up permanently.
+    /// The node was removed permanently.
     NodeRemoved,
     /// This datacenter has no cluster map yet.
     NoMap,
@@ -197,9 +202,9 @@ pub enum Refusal {
     Rebuilding,
 }
 
-/// Most volumes that one command names.
+/// Maximum number of volumes in one command.
 pub const MIRRORS_IN_COMMAND_MAX: usize = 1024;
-/// Most needle keys in one lease.
+/// Maximum number of needle keys in one lease.
 pub const KEYS_IN_LEASE_MAX: u64 = 1 << 20;
 
 impl Command {

@@ -1,4 +1,5 @@
-//! A volume's committed length as known outside its replicas (seal-keeps-acknowledged).
+//! Lets a seal look up how many bytes of a volume were committed, without relying on the local replica
+//! (seal-keeps-acknowledged).
 //!
 //! The replication driver provides this length, because it knows the primaries in this datacenter and the mirrors in
 //! other datacenters. The driver starts after `Control`, so it is attached later (`Control::attach_known_lengths`).
@@ -15,8 +16,8 @@ pub trait CommittedLengths: Send + Sync {
     /// knows one. The call waits at most one second, so that an unreachable mirror does not delay a seal.
     async fn committed(&self, volume: VolumeId) -> u64;
 
-    /// The length of a volume's longest mirror, in bytes; 0 for a volume without mirrors. Fails with the reason unless
-    /// every datacenter that should have a mirror responds. A silent datacenter may have the longest mirror, and
-    /// sealing below that length would lose bytes.
+    /// The length of a volume's longest mirror, in bytes; 0 for a volume without mirrors. Every datacenter that should
+    /// have a mirror must respond. Otherwise the call fails with the reason, because the unreachable datacenter may
+    /// have the longest mirror, and sealing below that length would lose bytes.
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, String>;
 }

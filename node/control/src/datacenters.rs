@@ -1,5 +1,5 @@
-//! Control's view of the other datacenters: whose cluster maps it keeps, and which ones get mirrors of new volumes.
-//! These sets change while the node runs.
+//! What `Control` knows about the datacenters of the cluster. It keeps the cluster maps of all of them, and places
+//! mirrors of new volumes only in the members. These sets change while the node runs.
 //!
 //! The catalog decides membership. This module only holds the membership that was last passed to it. Invariant: a new
 //! volume gets mirrors only in members, never in a datacenter that is joining or leaving (code-fits-machines).
@@ -10,14 +10,14 @@ use meridian_types::DatacenterId;
 
 use crate::shell::Control;
 
-/// Both sets include this datacenter.
+/// The datacenters of the cluster. `all` and `members` both include this datacenter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KnownDatacenters {
     pub all: BTreeSet<DatacenterId>,
     /// The datacenters that mirrors are placed in.
     pub members: BTreeSet<DatacenterId>,
-    /// The number of datacenters that have left, are leaving or were lost. A replica code that needs these datacenters
-    /// is met with fewer mirrors.
+    /// The number of datacenters that have left, are leaving or were lost. If a replica code can't be met without these
+    /// datacenters, new volumes get fewer mirrors than the code requires.
     pub departed: u8,
     /// This datacenter is leaving.
     pub is_leaving: bool,

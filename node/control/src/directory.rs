@@ -12,7 +12,7 @@ use meridian_wire::tls::server_name;
 use crate::shell::Inner;
 use crate::{VolumeRecord, VolumeState};
 
-/// The registry of this datacenter, from memory.
+/// Serves lookups from the in-memory registry of this datacenter.
 pub(crate) struct Directory {
     pub(crate) control: Weak<Inner>,
     pub(crate) datacenter: DatacenterName,

@@ -1,12 +1,13 @@
-//! The rows of volumes that are dropped because nothing in them is live any more. Pure: part of the state machine.
+//! Drops volumes that no longer contain a live needle. This module is part of the control group's state machine, so it
+//! performs no I/O.
 //!
-//! Each node reports the sealed volumes that are empty on its disk. The report of the last replica drops the volume,
-//! and lets all of its nodes delete their files. Other datacenters see in the volume's record that it is dropped, and
-//! drop their mirrors the same way.
+//! Each node reports the sealed volumes that are empty on its disk. When the last replica has reported, the volume is
+//! dropped, and all of its nodes may delete their files. Other datacenters see in the volume's record that it is
+//! dropped, and drop their mirrors the same way.
 //!
 //! Invariants:
-//! - A volume is dropped only when every replica has reported that it is empty. Deletes are a set that only grows, so
-//!   an empty replica stays empty.
+//! - A volume is dropped only when every replica has reported that it is empty. A delete is never undone, so an empty
+//!   replica stays empty.
 //! - A dropped volume keeps its record, so its id stays known. Late reads and deletes find no needle.
 //! - A node deletes a file only after a committed row says so (`rows-delete-files`).
 
@@ -76,7 +77,7 @@ pub(crate) fn drop_volume(view: &mut Overlay<'_>, mut volume: VolumeRecord) -> R
     Ok(())
 }
 
-/// The datacenters of these volumes have dropped them, so their mirrors on `node` are dropped too.
+/// Drops the mirrors on `node` of volumes that were dropped by the datacenters that own them.
 pub(crate) fn drop_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -116,7 +117,7 @@ mod tests {
             Response::decode(&response).unwrap()
         }
 
-        /// Nodes 1 to 3, and a sealed volume on the first two.
+        /// Registers nodes 1 to 3, and a volume on the first two. The volume is not sealed yet.
         fn new() -> (Self, VolumeId) {
             let mut group = Self(MemoryKv::new());
             for node in 1..=3 {

@@ -1,4 +1,4 @@
-//! Errors between a caller and the control group.
+//! The errors that requests to the control group can return.
 
 use meridian_types::{DatacenterId, NodeId, NodeName, ReplicaCode, VolumeId};
 
@@ -12,20 +12,20 @@ pub enum ControlError {
     /// The command may have been committed. Every command is safe to retry.
     #[error("the outcome of a control command is unknown")]
     Unknown,
-    /// rollback-detected: the node's disks were restored from an older copy.
+    /// The node's disks were restored from an older copy (rollback-detected).
     #[error(
         "node {node} registered with boot counter {registered} before, but now reports {given}: its disk went back in \
          time; it must join under a new node id, and its old volumes take no further append"
     )]
     BootCounterWentBack { node: NodeId, registered: u64, given: u64 },
-    /// rollback-detected, for a whole datacenter.
+    /// The disks of another datacenter were restored from an older copy (rollback-detected).
     #[error(
         "datacenter {datacenter} had boot counter {registered} before, but now reports {given} in the same log \
          incarnation"
     )]
     PeerWentBack { datacenter: DatacenterId, registered: u64, given: u64 },
-    /// ids-issued-once, rollback-detected: the volume files are ahead of the control group, so ids would be issued
-    /// twice.
+    /// The volume files are newer than the control group's state, so ids would be issued twice (ids-issued-once,
+    /// rollback-detected).
     #[error(
         "volume {volume} has a file here that the control group does not account for ({reason}): the group's state \
          went back in time; this node must not serve"

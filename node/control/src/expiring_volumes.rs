@@ -7,9 +7,9 @@
 //! Invariants:
 //! - No blob expires after its volume. `node/object` refuses a write that would violate this, so the guarantee does not
 //!   depend on synchronized clocks.
-//! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The time comes from a
-//!   clock that is allowed to issue stamps.
-//! - Files are deleted by committed rows (`rows-delete-files`).
+//! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The current time is taken
+//!   from a new stamp, so a node whose clock is not trusted to issue stamps drops nothing.
+//! - A node deletes a file only after a committed row says so (`rows-delete-files`).
 //! - The volumes that still assign fids have at most `TTLS_MAX` different TTLs.
 
 use std::collections::BTreeSet;
@@ -31,15 +31,17 @@ use crate::{Control, ControlError, VolumeRecord, VolumeState};
 
 /// Maximum number of different TTLs in use at once. Each costs an open volume on every node that assigns fids.
 pub const TTLS_MAX: usize = 100;
-/// The longest time to live: timestamps end in 2163.
+/// The longest time to live, 50 years. A limit is needed because timestamps can't represent times after 2163.
 pub const TTL_MS_MAX: u64 = 50 * 365 * 24 * 3600 * 1000;
-/// New blobs are assigned to a volume for its TTL divided by `ASSIGNED_SHARE`, but for at least `ASSIGNED_MS_MIN`. The
-/// period is short so that the space of a blob is freed soon after the blob expires.
+/// A volume assigns fids only for a limited period after its creation. That period is its TTL divided by
+/// `ASSIGNED_SHARE`, but at least `ASSIGNED_MS_MIN`. The period is short so that the space of a blob is freed soon
+/// after the blob expires.
 const ASSIGNED_SHARE: u64 = 4;
 const ASSIGNED_MS_MIN: u64 = 10_000;
-/// How long an assigned fid can be written: while its token is valid, but no longer than the blob's TTL.
+/// How long a client has to write a blob after its fid was assigned. This is the lifetime of the fid's token. If the
+/// blob's TTL is shorter, the TTL is the limit.
 const WRITTEN_MS_MAX: u64 = 10 * 60 * 1000;
-/// A volume is dropped this long after its expiry: twenty times the difference of clocks that is tolerated by default.
+/// A volume is dropped this long after its expiry. This is twenty times the clock skew that is tolerated by default.
 const DROPPED_AFTER_MS: u64 = 10_000;
 
 /// The kind of data that a volume accepts: a replica code and an optional time to live.
@@ -56,7 +58,7 @@ impl From<ReplicaCode> for VolumeClass {
     }
 }
 
-/// When a volume of expiring blobs is written and dropped.
+/// The times at which a volume of expiring blobs stops assigning fids and expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeExpiry {
     pub volume: VolumeId,
@@ -90,7 +92,7 @@ impl Registry {
         VolumeClass { code: record.code, ttl_ms: self.expiries.get(&record.id).map(|expiry| expiry.ttl_ms) }
     }
 
-    /// Whether a volume may still be assigned new fids. Only its expiry is checked.
+    /// Whether new fids may still be assigned in a volume. Only its expiry is checked.
     pub(crate) fn is_assigned(&self, volume: VolumeId, now: Timestamp) -> bool {
         self.expiries.get(&volume).is_none_or(|expiry| now < expiry.assigned_until)
     }
@@ -112,7 +114,7 @@ pub(crate) fn expiry_row(volume: &VolumeRecord, ttl_ms: u64) -> Row {
     Row::Expiry(VolumeExpiry::new(volume.id, ttl_ms, volume.created))
 }
 
-/// Drops those of the volumes that have expired at time `at`.
+/// Drops each listed volume that has expired by the time `at`.
 pub(crate) fn drop_expired(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -150,15 +152,15 @@ impl Inner {
 }
 
 impl Control {
-    /// Whether blobs with a time to live get volumes of their own: all nodes of all datacenters must understand them.
+    /// Whether blobs with a time to live get volumes of their own. This requires that all nodes of all datacenters
+    /// support such volumes.
     pub fn has_expiring_volumes(&self) -> bool {
         self.feature_level() >= SPACE_LEVEL && self.inner.space.is_level_in_force()
     }
 
     /// A writable open volume for blobs with this time to live.
     ///
-    /// # Errors
-    /// As `lease_volume`; `Refused` with `TooManyTtls`.
+    /// # Errors The errors of `lease_volume`, and `Refused` with `TooManyTtls`.
     pub async fn lease_expiring_volume(&self, code: ReplicaCode, ttl_ms: u64) -> Result<VolumeId, ControlError> {
         let class = VolumeClass { code, ttl_ms: Some(ttl_ms) };
         match self.inner.writable.first(class) {

@@ -1,5 +1,5 @@
 //! Rewrites the control group's state when a datacenter restarts from its only surviving node (`explicit-restart`).
-//! Pure: it changes the rows of a group that is not running.
+//! This module performs no I/O. It changes the rows directly, while the group is not running.
 //!
 //! The other nodes are declared lost, and the surviving node becomes the only member of every raft group. The control
 //! group's last commands may have been lost with those nodes. So the id counters and the version of the cluster map
@@ -8,7 +8,8 @@
 //! Invariants:
 //! - No id is issued twice (ids-issued-once).
 //! - Every local file of a volume of this datacenter has a record.
-//! - Every volume that another datacenter mirrors has a record. That datacenter would otherwise wait for it for ever.
+//! - Every volume that another datacenter mirrors has a record. Without the record, that datacenter would wait for the
+//!   volume forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -35,9 +36,9 @@ pub struct GroupRestart<'a> {
     /// All member datacenters.
     pub members: &'a BTreeSet<DatacenterId>,
     pub node: NodeId,
-    /// The files of volumes on its disk.
+    /// The volume files on the surviving node's disk.
     pub files: &'a [VolumeStatus],
-    /// The mirrors of its volumes in the other datacenters.
+    /// The mirrors that other datacenters hold of this datacenter's volumes.
     pub kept: &'a BTreeMap<VolumeId, KeptVolume>,
     /// The latest incarnation of the datacenter's logs that any node remembers.
     pub incarnation: Incarnation,
@@ -55,8 +56,7 @@ pub struct RestartedControl {
 impl GroupRestart<'_> {
     /// Changes the rows of the control group. May be repeated.
     ///
-    /// # Errors
-    /// `Unavailable` without a cluster map; `Damaged`.
+    /// # Errors `Unavailable` if there is no cluster map; `Damaged` if a row can't be read.
     pub fn apply(&self, view: &mut Overlay<'_>) -> Result<RestartedControl, ControlError> {
         let map = self.map(view)?;
         let others = || map.nodes.iter().filter(|node| node.id != self.node);
@@ -110,8 +110,9 @@ impl GroupRestart<'_> {
         }
     }
 
-    /// Creates records for the files of volumes that were registered, opened or sealed by lost commands. These volumes
-    /// are sealed, like all volumes that the node could append to.
+    /// Creates or updates the records of local volume files that are newer than the registry. This happens if the
+    /// command that registered, opened or sealed the volume was lost. These volumes will be sealed, like all volumes
+    /// that the node could append to.
     fn register_files(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
         let own = self.files.iter().filter(|file| !file.mirror);
         for file in own.filter(|file| file.header.volume.datacenter() == self.datacenter) {
@@ -151,8 +152,8 @@ impl GroupRestart<'_> {
         Ok(())
     }
 
-    /// Creates records for volumes that were created while this node was away. Each is sealed at the length of its
-    /// longest mirror, and this node fetches it from there.
+    /// Creates records for volumes that were created while this node was unreachable, and are known only from their
+    /// mirrors. Each is sealed at the length of its longest mirror, and this node fetches it from there.
     fn register_kept(&self, view: &mut Overlay<'_>) -> Result<BTreeSet<VolumeId>, ControlError> {
         let mut registered = BTreeSet::new();
         for kept in self.kept.values().filter(|kept| kept.volume.datacenter() == self.datacenter) {

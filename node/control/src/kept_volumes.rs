@@ -1,8 +1,9 @@
 //! Describes the mirrors that other datacenters hold of this datacenter's volumes. If the record of such a volume is
-//! lost, the volume is registered again, sealed at the length of its longest mirror (`one-adopter`). Pure.
+//! lost, the volume is registered again, sealed at the length of its longest mirror (`one-adopter`). This module
+//! performs no I/O.
 //!
-//! Invariants: no byte that a mirror has is left out; the new epoch is above the epoch of every mirror, so that a lost
-//! primary can't append (seal-keeps-acknowledged).
+//! Invariants: the sealed volume includes every byte that any mirror has; the new epoch is above the epoch of every
+//! mirror, so that a lost primary can't append (seal-keeps-acknowledged).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ pub struct KeptVolume {
     pub code: ReplicaCode,
     pub generation: FileGeneration,
     pub epoch: Epoch,
-    /// The length of the longest mirror, in bytes with the header.
+    /// The length of the longest mirror, in bytes, including the header.
     pub length: u64,
     /// The datacenters that have a mirror.
     pub holders: BTreeSet<DatacenterId>,
@@ -67,7 +68,7 @@ impl KeptVolume {
     }
 }
 
-/// Combines the lists of several datacenters.
+/// Merges the mirror lists of several datacenters into one entry per volume.
 pub fn kept_by_all<'a>(lists: impl IntoIterator<Item = &'a KeptVolume>) -> BTreeMap<VolumeId, KeptVolume> {
     let mut all: BTreeMap<VolumeId, KeptVolume> = BTreeMap::new();
     for kept in lists {
@@ -84,7 +85,7 @@ pub(crate) mod tests {
         DatacenterId::new(id).unwrap()
     }
 
-    /// A mirror in datacenter `holder` of a volume of datacenter 1.
+    /// A mirror that is stored in datacenter `holder`. Its volume belongs to datacenter 1.
     pub(crate) fn kept(counter: u32, code: &str, holder: u8, length: u64) -> KeptVolume {
         KeptVolume {
             volume: VolumeId::new(counter, dc(1)).unwrap(),

@@ -1,7 +1,8 @@
 //! The needle keys that this node may issue: one leased range in use and one in reserve.
 //!
-//! Pure: it receives leases, and reports when to request the next one. Invariants: a key is issued at most once; a
-//! range lives in memory only, so that after a restart none of it is issued again (ids-issued-once).
+//! This module performs no I/O. It receives leases, and reports when to request the next one. Invariants: a key is
+//! issued at most once; a range is kept in memory only, so a restarted node leases a new range and never continues an
+//! old one (ids-issued-once).
 
 use std::ops::Range;
 
@@ -24,8 +25,8 @@ impl KeyLeases {
         Some(NeedleKey(key))
     }
 
-    /// The first of `count` consecutive keys, or `None` when neither range has that many. If the range in use has too
-    /// few keys left, they are skipped.
+    /// The first of `count` consecutive keys, or `None` when neither range has that many. If only the reserve has
+    /// enough keys, the rest of the range in use is discarded.
     pub(crate) fn take(&mut self, count: u64) -> Option<NeedleKey> {
         let has_room = |range: &Range<u64>| range.end - range.start >= count;
         if !has_room(&self.current) {
@@ -41,7 +42,8 @@ impl KeyLeases {
         self.reserve.is_none()
     }
 
-    /// Adds a leased range. A surplus range is dropped, and its keys are never issued.
+    /// Adds a leased range. If there already is a range in use and a reserve, the new range is dropped, and its keys
+    /// are never issued.
     pub(crate) fn add(&mut self, first: NeedleKey, count: u64) {
         let range = first.0..first.0.saturating_add(count);
         if self.current.is_empty() {

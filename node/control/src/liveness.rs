@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use meridian_types::{FeatureLevel, NodeId};
 
-/// What is known of the nodes at this moment; evaluated at each call.
+/// The current status of the nodes. Nothing is cached: each call looks the status up again.
 #[derive(Clone)]
 pub struct Liveness {
     live: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,

@@ -1,5 +1,5 @@
-//! This node's part of repair. The node seals and fills the replicas that the registry assigns to it, makes the copies
-//! that were committed for it, and deletes the files that were dropped here.
+//! This node's part of repair. The node seals and fills the replicas that the registry assigns to it, copies the
+//! volumes that the leader has decided to copy to it, and deletes its files that are marked as dropped.
 //!
 //! This module makes no decisions. Each action follows from a committed row, may be repeated, and continues after a
 //! restart.
@@ -72,7 +72,7 @@ impl LocalRepair {
             .volumes
             .iter()
             .filter(|record| record.state == VolumeState::Sealed && record.replicas().any(|holder| holder == node));
-        // A replica here is not completed if a copy on another node is about to replace it.
+        // Skip an incomplete local replica if a copy on another node is about to replace it.
         let is_replaced = |volume| registry.copies.get(&volume).is_some_and(|copy| copy.replaces == node);
         let missing: Vec<VolumeId> =
             mine.map(|record| record.id).filter(|volume| is_short(*volume) && !is_replaced(*volume)).collect();
@@ -137,8 +137,8 @@ impl LocalRepair {
     }
 }
 
-/// Brings the local replica to the state in the registry. `holders` is set for a committed copy from those nodes. Such
-/// a copy joins the volume's replicas once it is complete.
+/// Brings the local replica to the state in the registry. If the copy was begun by `BeginCopy`, `holders` lists the
+/// nodes that held the volume at that time. Such a copy becomes one of the volume's replicas once it is complete.
 async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, holders: Option<Vec<NodeId>>) -> Ended {
     let copied = async {
         replicas.copy_here(volume).await.map_err(replica_error)?;

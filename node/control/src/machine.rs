@@ -1,6 +1,7 @@
 //! The state machine of the control group: how each committed command changes the rows.
 //!
-//! It does not issue timestamps or touch files. It only checks placements, which the proposer chooses.
+//! It does not issue timestamps or touch files. The proposer chooses where a volume is placed, and the machine only
+//! validates that choice.
 //!
 //! Invariants:
 //! - The machine is deterministic, and a refused command writes nothing.
@@ -343,7 +344,7 @@ impl ControlMachine {
         {
             return Err(Refusal::WrongCopies.into());
         }
-        // ids-issued-once: counter × 256 + datacenter, and the counter never goes back.
+        // ids-issued-once: the id is counter × 256 + datacenter, and the counter never decreases.
         let id = VolumeId::new(state.next_volume, self.datacenter).map_err(|_| Refusal::IdsExhausted)?;
         state.next_volume += 1;
         let record = VolumeRecord {

@@ -51,7 +51,7 @@ impl Control {
     /// Keeps a map that another datacenter has sent, if it is newer than the one that is known.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors of any control command. The call is safe to retry after any error.
     pub async fn learn_map(&self, map: DatacenterMap) -> Result<(), ControlError> {
         let registry = self.inner.registry();
         let known = registry.maps.get(&map.datacenter).map_or(0, |known| known.version);
@@ -64,8 +64,7 @@ impl Control {
 
     /// Adds a node, which may start from then on. Returns its id.
     ///
-    /// # Errors
-    /// `NameTaken`; `Unavailable` while the datacenter has no map; and as any command.
+    /// # Errors `NameTaken`; `Unavailable` while the datacenter has no map; and the errors of any control command.
     pub async fn add_node(&self, addresses: NodeAddresses) -> Result<NodeId, ControlError> {
         let name = addresses.info.name.clone();
         self.inner.check_map()?;
@@ -103,8 +102,7 @@ impl Control {
 
     /// Marks a node as leaving, or cancels that. The node leaves once its data has moved.
     ///
-    /// # Errors
-    /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
+    /// # Errors `NoSuchNode`, and the errors of any control command. The call is safe to retry after any error.
     pub async fn leave(&self, node: NodeId, leaves: bool) -> Result<(), ControlError> {
         self.inner.check_map()?;
         let state = if leaves { NodeState::Leaving } else { NodeState::Member };
@@ -118,8 +116,7 @@ impl Control {
 
     /// Removes a node that was added and has never started.
     ///
-    /// # Errors
-    /// As `leave`.
+    /// # Errors The same errors as `leave`.
     pub async fn withdraw(&self, node: NodeId) -> Result<(), ControlError> {
         self.inner.check_map()?;
         self.inner.commit_repair(Command::SetNodeState { node, state: NodeState::Removed }).await
@@ -136,7 +133,7 @@ impl Inner {
         Err(ControlError::Unavailable { reason: reason.to_owned() })
     }
 
-    /// The leader commits the first map, from the configuration.
+    /// Commits the first cluster map, which comes from the configuration. Runs on the leader.
     pub(crate) async fn commit_first_map(&self) -> Result<(), ControlError> {
         let registry = self.registry();
         match &self.config.first_map {
@@ -173,8 +170,9 @@ fn standing(state: NodeState) -> GroupStanding {
 }
 
 impl Control {
-    /// The pending work for the raft groups; `None` unless this node leads the control group. `settled` is a version of
-    /// the map for which the groups are known to need no change.
+    /// The pending work for the raft groups; `None` unless this node leads the control group. `settled` is a map
+    /// version that the caller has already found to need no change. If the map still has that version, nothing is
+    /// planned.
     pub fn group_work(&self, settled: u64) -> Option<GroupWork> {
         let registry = self.inner.registry();
         let map = registry.maps.get(&self.inner.config.datacenter).filter(|_| self.is_leader())?;
@@ -199,18 +197,17 @@ impl Control {
 
     /// Commits the next plan, unless the map has changed since.
     ///
-    /// # Errors
-    /// As any command. The change is then planned again.
+    /// # Errors The errors of any control command. The change is then planned again.
     pub async fn set_groups(&self, version: u64, plan: GroupPlan) -> Result<(), ControlError> {
         tracing::info!(voters = ?plan.control, "changing the members of the raft groups");
         self.inner.commit_repair(Command::SetGroups { version, groups: plan.into() }).await
     }
 
-    /// Removes the leaving nodes that are no longer needed. To be called when the raft groups have the members that
-    /// were planned.
+    /// Removes the leaving nodes that are no longer needed. Call this only when the raft groups have their planned
+    /// members.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors of any control command. The call is safe to retry after any error.
     pub async fn remove_done(&self) -> Result<(), ControlError> {
         let registry = self.inner.registry();
         let Some(map) = registry.maps.get(&self.inner.config.datacenter) else { return Ok(()) };

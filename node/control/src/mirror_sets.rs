@@ -5,7 +5,7 @@
 //! This module fetches nothing. The datacenters see in the list of volumes what they have to mirror.
 //!
 //! Invariants:
-//! - A mirror in a current member is never taken away.
+//! - A mirror is never removed from a datacenter that is still a member.
 //! - When this datacenter leaves, each of its volumes gets one more mirror than its code requires. It gets at least
 //!   two, if there are enough datacenters.
 //! - For the data watermark (W_data), a new mirror starts with zero progress (closed-before-watermark).
@@ -27,8 +27,9 @@ use crate::{ControlError, VolumeRecord, VolumeState};
 const MIRRORS_LEFT_MIN: usize = 2;
 
 impl KnownDatacenters {
-    /// The code that new volumes can actually meet. While a datacenter of the cluster is gone, it may have fewer
-    /// mirrors. A code that names more datacenters than there ever were stays as it is, and is refused.
+    /// Returns the replica code to use for new volumes. If `code` can't be met because datacenters have left or were
+    /// lost, the result has fewer mirrors. If `code` requires more datacenters than the cluster ever had, it is
+    /// returned unchanged, and placement refuses it.
     pub(crate) fn possible(&self, code: ReplicaCode) -> ReplicaCode {
         let others = u8::try_from(self.members.len().saturating_sub(1)).unwrap_or(u8::MAX);
         match code.other_datacenters() {
@@ -59,11 +60,11 @@ impl KnownDatacenters {
 }
 
 impl Control {
-    /// Assigns to the volumes of this datacenter the mirrors that they should have now. The leader of the control group
-    /// calls this periodically. Returns how many volumes were changed.
+    /// Updates the list of mirrors of each volume of this datacenter to match the current members. The leader of the
+    /// control group calls this periodically. Returns how many volumes were changed.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors of any control command. The call is safe to retry after any error.
     pub async fn renew_mirror_sets(&self) -> Result<usize, ControlError> {
         if self.feature_level() < REPAIR_LEVEL {
             return Ok(0);
@@ -80,7 +81,7 @@ impl Control {
     }
 }
 
-/// Part of the state machine. All refusals happen before the first write.
+/// Applies `SetMirrors` in the state machine. All checks happen before the first write.
 pub(crate) fn set_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,

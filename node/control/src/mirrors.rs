@@ -1,9 +1,10 @@
 //! Which node holds the mirror of each volume of another datacenter, and how moving a mirror affects the watermarks.
 //!
-//! Which mirrors move is the repair planner's decision (`meridian_topology::plan_repair`). The new holder fetches the
-//! bytes from their source.
+//! The repair planner decides which mirrors move (`meridian_topology::plan_repair`). The new holder fetches the bytes
+//! from their source.
 //!
-//! Invariants (closed-before-watermark), where W_data is the data watermark of the volume's datacenter, the source:
+//! The source of a mirror is the datacenter that owns the volume. W_data is this datacenter's data watermark for that
+//! source. Invariants (closed-before-watermark):
 //! - When the mirror of a growing volume moves, the new node's progress is reset to zero. That node's reports count
 //!   only once they reflect the move. Until then W_data is stalled.
 //! - Once some node here has mirrored a sealed volume completely, that volume no longer limits W_data. This holds even
@@ -25,9 +26,10 @@ use crate::repair::REPAIR_LEVEL;
 use crate::repair_rows::{ReplacedFile, SealedMirror, read_replaced, replace_file};
 use crate::{Control, ControlError, Liveness};
 
-/// Moves those of `volumes` whose mirror `from` holds. Part of the state machine; all refusals are checked before this
-/// is called. A node that is left with no mirror of a source's growing volumes no longer bounds the watermark of that
-/// source. So the command is useful even without volumes.
+/// Applies `MoveMirrors` in the state machine: moves each listed mirror that is on `from` to `to`. The caller has
+/// already validated the command. If `from` then has no mirror of a source's growing volumes, its progress row for that
+/// source is deleted, so that it no longer holds back the watermark. The command is therefore useful even with an empty
+/// list.
 pub(crate) fn move_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -86,7 +88,7 @@ pub(crate) fn move_mirrors(
 }
 
 impl Control {
-    /// Files of volumes and mirrors that moved to another node, as committed.
+    /// The old files of volumes and mirrors that have moved to another node, according to the committed rows.
     pub fn replaced_files(&self) -> Vec<ReplacedFile> {
         self.inner.registry().replaced_files.clone()
     }
@@ -104,8 +106,7 @@ fn count_from_zero(view: &mut Overlay<'_>, source: DatacenterId, node: NodeId) -
 
 /// Chooses for each volume the usable node with the fewest mirrors.
 ///
-/// # Errors
-/// `Unavailable` when there is none.
+/// # Errors `Unavailable` when no node is usable.
 pub(crate) fn share_out(
     registry: &Registry,
     liveness: &Liveness,

@@ -1,8 +1,8 @@
 //! Tracks how long each node has been missing from gossip, as seen by this node.
 //!
-//! What it is for: to distinguish a node that died from one that has not started yet. Gossip has its own timeout, so a
+//! The purpose is to distinguish a node that died from one that has not started yet. Gossip has its own timeout, so a
 //! node that was seen and is now missing counts as gone at once. But a node that has just started has seen no other
-//! node yet, and must not consider the others dead. Pure.
+//! node yet, and must not consider the others dead. This module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,9 +20,9 @@ pub(crate) struct MissingNodes {
     /// Nodes that gossip has found since the local node started.
     found: BTreeSet<NodeId>,
     since: BTreeMap<NodeId, Instant>,
-    /// Since when no node has been missing.
+    /// The time since which all nodes have been live.
     complete_since: Option<Instant>,
-    /// Since when an added node has been waiting for its first start.
+    /// The time since which an added node has been waiting for its first start.
     joining_since: Option<Instant>,
 }
 
@@ -43,14 +43,15 @@ impl MissingNodes {
         self.lasts(node, if self.found.contains(&node) { Duration::ZERO } else { UNSEEN_MAX }, now)
     }
 
-    /// Notes whether any node is missing. Returns whether no node has been missing for at least `least`.
+    /// Records whether all nodes are live now. Returns true if all nodes have been live without interruption for at
+    /// least `least`.
     pub(crate) fn is_complete_for(&mut self, least: Duration, is_complete: bool, now: Instant) -> bool {
         self.complete_since = if is_complete { self.complete_since.or(Some(now)) } else { None };
         self.complete_since.is_some_and(|since| now.duration_since(since) >= least)
     }
 
-    /// Notes whether a node that was added has not started. Returns true if such a node exists and the wait has lasted
-    /// less than `most`.
+    /// Records whether an added node is still waiting for its first start. Returns true if such a node exists and the
+    /// wait has lasted less than `most`.
     pub(crate) fn waits_for_less(&mut self, most: Duration, is_joining: bool, now: Instant) -> bool {
         self.joining_since = if is_joining { self.joining_since.or(Some(now)) } else { None };
         self.joining_since.is_some_and(|since| now.duration_since(since) < most)

@@ -1,4 +1,4 @@
-//! Where this node would put a volume: the datacenter as placement sees it at this moment.
+//! This node's current view of the datacenter, used to choose the nodes of new volumes.
 //!
 //! This module builds the tree that `topology` selects nodes from, and checks whether all nodes of a volume are
 //! writable. It does not decide which nodes are lost. It only keeps new writes away from nodes that do not respond.
@@ -22,16 +22,16 @@ use crate::expiring_volumes::VolumeClass;
 use crate::registry::Registry;
 use crate::{Liveness, VolumeRecord, VolumeState};
 
-/// How long a node that failed an append or a creation is avoided. By then gossip has detected the failure if the node
-/// is down.
+/// How long a node is avoided after it failed to append to a volume or to create a volume file. By then gossip has
+/// detected the failure if the node is down.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
 /// The free space that a node needs to get a replica, in bytes. No space is reserved for the growth of a volume.
 pub const PLACEMENT_FREE_BYTES_MIN: u64 = DISK_RESERVE_BYTES + (64 << 20);
 /// Free space is compared in steps of this size. Smaller differences are noise, because nodes may share a disk and
 /// report at different times.
 const FREE_BYTES_STEP: u64 = 256 << 20;
-/// The placement score of a node without replicas. Each replica subtracts one. The score weighs less than one step of
-/// free space.
+/// The placement score of a node without replicas. Each replica subtracts one. One step of free space outweighs the
+/// whole score, so the score only breaks ties.
 const REPLICAS_COUNTED_MAX: u64 = 1 << 20;
 
 /// This node's view of the datacenter for placement.
@@ -66,7 +66,8 @@ impl PlacementView {
         *self.datacenters.write() = Arc::new(known);
     }
 
-    /// The class to use for `class` now. Its code may have fewer mirrors while a datacenter is gone.
+    /// Returns `class` with a replica code that can be met now. While a datacenter is gone, that code may have fewer
+    /// mirrors.
     pub(crate) fn possible(&self, class: VolumeClass) -> VolumeClass {
         VolumeClass { code: self.datacenters.read().possible(class.code), ..class }
     }
@@ -109,16 +110,15 @@ impl PlacementView {
         !self.replicas.volumes().has_room()
     }
 
-    /// Whether an append to the volume can be acknowledged, as far as is known. The check is free for a volume with one
-    /// replica.
+    /// Whether an append to the volume can be acknowledged, as far as is known. The check takes no lock if this node
+    /// holds the only replica.
     pub(crate) fn can_append(&self, record: &VolumeRecord) -> bool {
         record.replicas().all(|node| self.is_usable(node))
     }
 
     /// Selects the replicas of a new volume. This node is the primary if the code allows it.
     ///
-    /// # Errors
-    /// What is missing for the code.
+    /// # Errors `PlacementError` says what is missing to meet the code.
     pub(crate) fn select(&self, registry: &Registry, code: ReplicaCode) -> Result<LocalSet, PlacementError> {
         let is_usable = |node| self.has_room(node) && self.is_usable(node);
         // Try without slow nodes first, but use a slow node if the code can't be met otherwise.
@@ -139,8 +139,7 @@ impl PlacementView {
 
     /// Selects the replicas of many volumes at once. The usable nodes take turns as the primary.
     ///
-    /// # Errors
-    /// What is missing for the first code that can't be met.
+    /// # Errors `PlacementError` says what is missing for the first code that can't be met.
     pub(crate) fn share_out(
         &self,
         registry: &Registry,
@@ -157,17 +156,17 @@ impl PlacementView {
         codes.iter().enumerate().map(select).collect()
     }
 
-    /// Whether a volume of `code` could be placed now without `node` and without any slow one.
+    /// Whether a volume of `code` could be placed now without `node` and without any slow node.
     pub(crate) fn can_do_without(&self, registry: &Registry, code: ReplicaCode, node: NodeId) -> bool {
         let is_usable =
             |other| other != node && self.has_room(other) && self.is_usable(other) && !self.replicas.is_slow(other);
         self.select_of(registry, code, is_usable).is_ok()
     }
 
-    /// Whether the members and the registered nodes, all assumed to be live, can meet a code (code-fits-machines).
+    /// Checks that the member datacenters and the registered nodes can meet a replica code (code-fits-machines). All
+    /// nodes are assumed to be live.
     ///
-    /// # Errors
-    /// What is missing.
+    /// # Errors `PlacementError` says what is missing.
     pub(crate) fn check(&self, registry: &Registry, code: ReplicaCode) -> Result<(), PlacementError> {
         let policy = Policy::new(self.datacenters().possible(code), 0);
         policy.select_mirrors(&self.datacenters().members, self.datacenter.0, 0)?;
@@ -185,9 +184,9 @@ impl PlacementView {
         tree.and_then(|tree| Policy::new(code, 0).select_local(&tree, self.datacenter.0, None)).is_ok()
     }
 
-    /// This datacenter as placement sees it. A node's free space is divided among the volumes that grow there, so that
-    /// volumes that are open at the same time land on different nodes. On a tie, the node with fewer replicas counts as
-    /// emptier.
+    /// Builds the tree that placement selects nodes from. A node's free space is divided among the volumes that grow
+    /// there, so that volumes that are open at the same time land on different nodes. On a tie, the node with fewer
+    /// replicas counts as emptier.
     fn tree(&self, registry: &Registry, is_usable: impl Fn(NodeId) -> bool) -> Result<Tree, PlacementError> {
         let (mut held, mut growing) = (BTreeMap::<NodeId, u64>::new(), BTreeMap::<NodeId, u64>::new());
         for record in &registry.volumes {
@@ -202,7 +201,7 @@ impl PlacementView {
         tree.add_datacenter(self.datacenter.0, self.datacenter.1.clone());
         for node in &registry.nodes {
             let count = |of: &BTreeMap<NodeId, u64>| of.get(&node.id).copied().unwrap_or(0);
-            // A node that has not reported its free space yet is assumed to have as much as others.
+            // A node that has not reported its free space yet is assumed to have as much as the emptiest node.
             let free_steps = self.liveness.free_bytes(node.id).unwrap_or(free_max) / FREE_BYTES_STEP;
             let few = REPLICAS_COUNTED_MAX - count(&held).min(REPLICAS_COUNTED_MAX);
             let free_bytes = free_steps / (1 + count(&growing)) * (REPLICAS_COUNTED_MAX + 1) + few;

@@ -6,7 +6,8 @@
 //! - Every call ends within the configured wait.
 //! - A command with an unknown outcome is retried. This is safe for every command (see `command`).
 //! - After the reply, the command is visible in this node's own view.
-//! - A refused stamp is replaced by one above the closed timestamp that caused the refusal (closed-before-watermark).
+//! - If a command is refused because its stamp is not above the registry's closed timestamp, it is retried with a stamp
+//!   above that timestamp (closed-before-watermark).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +25,12 @@ use tokio::time::Instant;
 use crate::registry::RegistryCache;
 use crate::{Command, ControlError, Refusal, Response, VolumeRecord};
 
-/// Attempts to find a stamp above the registry's closed timestamp. Each refusal raises the clock above that timestamp,
-/// so a second refusal requires another close in between.
+/// Maximum number of attempts to get a stamp above the registry's closed timestamp. Each refusal raises the clock above
+/// that timestamp, so the next attempt fails only if the closed timestamp has advanced again.
 const STAMP_ATTEMPTS_MAX: usize = 8;
 
-/// How long one attempt at the leader may take, so that an unreachable one does not use up the whole time.
+/// The timeout of one request that is forwarded to the leader. It keeps an unreachable leader from using up the whole
+/// configured wait.
 const ATTEMPT_DEADLINE: Duration = Duration::from_millis(1500);
 /// The pause before the next search for the leader.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
@@ -44,8 +46,8 @@ pub(crate) struct Proposing {
 }
 
 impl Proposing {
-    /// Sends a command to the leader, and repeats it during elections until the deadline. A refusal is an `Ok`, which
-    /// the caller interprets.
+    /// Sends a command to the leader, and repeats it during elections until the deadline. A refusal is returned as
+    /// `Ok(Response::Refused)`, and the caller must handle it.
     pub(crate) async fn propose(&self, command: Command) -> Result<Response, ControlError> {
         let (bytes, until) = (command.encode(), Instant::now() + self.wait);
         let mut is_unknown = false;
@@ -71,7 +73,8 @@ impl Proposing {
         }
     }
 
-    /// One attempt: here if this node leads, else at the leader.
+    /// Makes one attempt. Proposes the command locally if this node leads or no leader is known. Otherwise forwards it
+    /// to the leader.
     async fn attempt(&self, command: Bytes, until: Instant) -> Result<Bytes, ControlError> {
         let Leadership { leader, serving, .. } = *self.leadership.borrow();
         let reply = if serving || leader.is_none() {

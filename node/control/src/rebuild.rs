@@ -1,8 +1,8 @@
 //! What the control group records when a datacenter is founded again after all of its disks were lost: which ids it
 //! must not issue, and which of its volumes other datacenters mirror.
 //!
-//! No local state records what was issued before. So needle keys begin above any that an earlier incarnation can have
-//! reached, and no volume is created until all other datacenters have listed their mirrors.
+//! After the loss, no local state shows which ids were issued. So needle keys begin above any that an earlier
+//! incarnation can have reached, and no volume is created until all other datacenters have listed their mirrors.
 //!
 //! Invariants: nothing is issued twice (ids-issued-once); the stage only moves forward; an adopted volume is sealed at
 //! the length of its longest mirror (`one-adopter`).
@@ -35,7 +35,7 @@ pub enum RebuildStage {
 pub struct RebuildRecord {
     /// The first incarnation of the datacenter's logs since the loss.
     pub incarnation: Incarnation,
-    /// When it was founded again, by the clock of the node that did so.
+    /// When the datacenter was founded again, according to the clock of the node that proposed `FoundAgain`.
     pub began: Timestamp,
     pub stage: RebuildStage,
 }
@@ -43,7 +43,7 @@ pub struct RebuildRecord {
 /// Why a starting datacenter must skip a range of ids. Each variant holds the new incarnation of its logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewal {
-    /// The disk of its only node went back in time.
+    /// The disk of its only node was restored from an older copy.
     WentBack(Incarnation),
     /// All of its disks were lost, and it is founded again.
     FoundedAgain(Incarnation),
@@ -140,13 +140,14 @@ pub(crate) fn advance(
     }
 }
 
-/// Whether no volume may be created, because the ids of earlier ones are not known.
+/// Whether volume creation is blocked, because the ids of the volumes from before the loss are not known yet.
 pub(crate) fn awaits_volumes(view: &Overlay<'_>) -> Result<bool, Failure> {
     let row = Row::read(view, REBUILD_KEY)?;
     Ok(matches!(row, Some(Row::Rebuild(RebuildRecord { stage: RebuildStage::Volumes, .. }))))
 }
 
-/// The record of a loss of all disks in the control rows of `view`. Works before the control group runs.
+/// Reads the rebuild record from the control rows in `view`. `None` if the datacenter never lost all of its disks.
+/// Works before the control group runs.
 ///
 /// # Errors
 /// `Damaged` when the row can't be read.
@@ -167,8 +168,8 @@ impl Control {
     /// Registers the volumes that other datacenters mirror, and distributes them over the nodes. The nodes fetch the
     /// bytes from the mirrors. Call this with the mirrors of all other datacenters, before `advance_rebuild`.
     ///
-    /// # Errors
-    /// `Placement` when too few nodes run for a code; and as any command: the call is safe to retry after any error.
+    /// # Errors `Placement` when too few nodes are running to meet a replica code, and the errors of any control
+    /// command. The call is safe to retry after any error.
     pub async fn adopt_volumes(&self, kept: &[KeptVolume]) -> Result<(), ControlError> {
         let place = &self.inner.writable.place;
         let members = place.datacenters().all.clone();
@@ -185,7 +186,7 @@ impl Control {
     /// Advances the rebuild to stage `to`; a lower stage changes nothing.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors of any control command. The call is safe to retry after any error.
     pub async fn advance_rebuild(&self, to: RebuildStage) -> Result<(), ControlError> {
         let Some(RebuildRecord { incarnation, .. }) = self.rebuild() else { return Ok(()) };
         match self.inner.proposing.propose(Command::AdvanceRebuild { incarnation, to }).await? {

@@ -1,4 +1,4 @@
-//! The rows of the control group, their keys and their codec: docs/formats/control.md.
+//! The rows of the control group, their keys and their encoding. See docs/formats/control.md.
 //!
 //! ```text
 //! s                     the counters of the group
@@ -20,9 +20,9 @@
 //! u                     the last loss of all disks, and how far they are rebuilt
 //! ```
 //!
-//! These are plain values; the code that changes them is in `machine`. Invariants: each row is one record of kind
-//! `ControlState` that identifies its row, so that a record read from the wrong key is refused; keys sort in the
-//! numeric order of their ids.
+//! These are plain values; the code that changes them is in `machine`. Invariants: each row's value is one record of
+//! kind `ControlState`; the row's key can be computed from that record, so a record that is stored under the wrong key
+//! is refused; keys sort in the numeric order of their ids.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,8 @@ use crate::rebuild::RebuildRecord;
 use crate::repair_rows::{CopyRecord, RepairSettings, ReplacedFile, SealedMirror};
 
 const ROW_VERSION: u8 = 1;
-/// Longest reason of a held stream that is kept, in bytes.
+/// Maximum length, in bytes, of the stored text that says why a metadata stream is held (stopped at an entry that can't
+/// be applied).
 pub const HELD_REASON_LENGTH_MAX: usize = 512;
 
 /// Where a node is and how it is reached; addresses are `host:port`.
@@ -75,15 +76,16 @@ pub struct PeerRecord {
     pub node: NodeId,
     /// How often it has started on its disk.
     pub boot_counter: u64,
-    /// Identifies that start. A different session with the same counter means that the disk went back in time.
+    /// Identifies that start. A different session with the same counter means that the disk was restored from an older
+    /// copy.
     pub session: RequestId,
     /// The incarnation of its datacenter's log.
     pub incarnation: Incarnation,
 }
 
 impl PeerRecord {
-    /// Whether the later report `said` shows that the peer's disk went back in time (rollback-detected). A report with
-    /// a higher incarnation never does, because the peer has then handled the rollback.
+    /// Whether the later report `said` shows that the peer's disk was restored from an older copy (rollback-detected).
+    /// Returns false if the report has a higher incarnation, because the peer has then handled the rollback.
     pub fn went_back(&self, said: &PeerRecord) -> bool {
         let is_twin = said.boot_counter == self.boot_counter && said.session != self.session;
         let is_earlier = said.boot_counter < self.boot_counter;
@@ -97,7 +99,7 @@ pub enum VolumeState {
     /// Registered; its files are being created. Only in this state may a missing file be created.
     Creating,
     Open,
-    /// The epoch is raised; no replica has reported a length yet (seal-keeps-acknowledged).
+    /// The epoch was raised to stop appends, and the final length is not committed yet (seal-keeps-acknowledged).
     Sealing,
     Sealed,
     /// Nothing in it was live any more, and its files are deleted. Its id stays known.
@@ -119,8 +121,8 @@ pub struct VolumeRecord {
     pub mirrors: Vec<DatacenterId>,
     /// Set once sealed.
     pub sealed_length: Option<u64>,
-    /// Every needle in the volume is stamped above this timestamp. It is itself above the registry's closed timestamp
-    /// at the time of creation (closed-before-watermark).
+    /// Every needle in the volume is stamped above this timestamp. When the volume is created, this timestamp must be
+    /// above the registry's closed timestamp (closed-before-watermark).
     pub created: Timestamp,
 }
 
@@ -141,13 +143,14 @@ impl VolumeRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatermarkReport {
     pub source: DatacenterId,
-    /// Everything stamped at or below it at the source is visible here.
+    /// W_meta: every change that the source stamped at or below this time is visible here.
     pub meta: Timestamp,
-    /// In addition to `meta`, every byte whose code gives this datacenter a copy is durable here.
+    /// W_data: up to this time, the changes are visible here, and their bytes are durable here too. Bytes count only if
+    /// their replica code requires a copy in this datacenter.
     pub data: Timestamp,
     /// When the report was made, by this datacenter's clock.
     pub reported_at: Timestamp,
-    /// Parked ranges of this source's mirrors.
+    /// The number of parked ranges in the mirrors of this source. A range is parked if its bytes could not be fetched.
     pub parked: u64,
     /// Why a metadata stream from this source is held, if one is; at most `HELD_REASON_LENGTH_MAX` bytes.
     pub held: Option<String>,
@@ -164,7 +167,7 @@ pub struct NodeReport {
     pub data: Timestamp,
     /// When the report was made, by this datacenter's clock.
     pub reported_at: Timestamp,
-    /// Parked ranges of the source's mirrors on this node.
+    /// The number of parked ranges in this node's mirrors of the source.
     pub parked: u64,
     /// Why a metadata stream from the source is held, if one is; at most `HELD_REASON_LENGTH_MAX` bytes.
     pub held: Option<String>,
@@ -198,19 +201,21 @@ pub struct MirrorRecord {
     pub node: NodeId,
 }
 
-/// The counters of the group. None ever goes back, so nothing that they count is issued twice (ids-issued-once).
+/// The counters of the group. They never decrease, so no id is issued twice (ids-issued-once).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlState {
     /// The counter of the next volume id.
     pub next_volume: u32,
     /// The first needle key that is not leased.
     pub next_key: u64,
-    /// No later volume is created at or below it (closed-before-watermark).
+    /// The registry's closed timestamp: no further volume is created with a stamp at or below it
+    /// (closed-before-watermark).
     pub registry_closed: Timestamp,
     /// The number of node registrations so far. This datacenter reports it to its peers as its boot counter
     /// (rollback-detected).
     pub boot_counter: u64,
-    /// Raised with every change of a volume's record or of `registry_closed`.
+    /// Incremented with every change of a volume row, a mirror row or `registry_closed`. Changes of the cluster map and
+    /// of repair rows increment it too.
     pub registry_version: u64,
     /// The last log incarnation for which a rollback was handled, by sealing volumes and skipping ids
     /// (rollback-detected).
@@ -255,7 +260,7 @@ pub(crate) enum Row {
     Rebuild(RebuildRecord),
 }
 
-/// Why a row can't be read: the store's failure, or damage.
+/// Why a row can't be read: the store failed, or the row is damaged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RowError {
     #[error(transparent)]
@@ -383,7 +388,7 @@ impl Row {
         if row.key() == key { Ok(row) } else { Err(RowError::Misplaced { key: shown() }) }
     }
 
-    /// Decodes a row that was not read at a key.
+    /// Decodes a row without checking its key, for example a row that another node has sent.
     pub(crate) fn decode_any(bytes: &[u8]) -> Result<Self, RecordError> {
         decode_record(RecordKind::ControlState, ROW_VERSION, bytes)
     }

@@ -1,9 +1,9 @@
 //! The control group's rows as one consistent snapshot, and the cache of that snapshot on this node.
 //!
-//! What it is for: serving the many readers (gateways, replication, status) without a scan for each. What it does not
-//! do: wait for a leader. The registry shows what this node has applied.
+//! The cache serves the many readers (gateways, replication, status) without scanning the rows for each read. A read
+//! never waits for a leader. The registry shows what this node has applied.
 //!
-//! Invariants: a value never mixes two points in time; a caller sees its own commands.
+//! Invariants: a snapshot reflects a single point in time; a caller sees the effect of its own commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::records::{
 use crate::repair_rows::{CopyRecord, RepairSettings, ReplacedFile};
 use crate::{NodeRecord, PeerRecord, VolumeRecord, WatermarkReport};
 
-/// Everything that the control group knows, each list in the order of its ids.
+/// Everything that the control group knows, with each list sorted by id.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Registry {
     pub(crate) state: ControlState,
@@ -127,7 +127,7 @@ impl Registry {
         }
     }
 
-    /// Where a volume is in the list, or would be.
+    /// The index of a volume in `volumes`, or `Err` with the index at which to insert it.
     fn place(&self, volume: VolumeId) -> Result<usize, usize> {
         self.volumes.binary_search_by_key(&volume, |record| record.id)
     }
@@ -206,8 +206,8 @@ impl Registry {
     }
 }
 
-/// A consistent snapshot of the volumes and the registry's closed timestamp. Hold it only briefly, because the registry
-/// is copied if it changes meanwhile.
+/// A consistent snapshot of the volumes and the registry's closed timestamp. Hold it only briefly: while it is held, an
+/// update has to clone the whole registry.
 #[derive(Debug, Clone)]
 pub struct VolumeRegistry(pub(crate) Arc<Registry>);
 
@@ -223,7 +223,8 @@ impl VolumeRegistry {
     }
 }
 
-/// The point at which a cached value was read: the applied index, and how many commands of this node had a reply.
+/// The point at which a cached value was read: the applied index, and the number of replies to this node's commands so
+/// far.
 type Moment = (u64, u64);
 
 pub(crate) struct RegistryCache {
@@ -257,7 +258,8 @@ impl RegistryCache {
         if cached.0 != moment {
             match refresh(&mut cached.1, &self.changes, &self.group.view()) {
                 Ok(()) => cached.0 = moment,
-                // The group's next apply stops on the same damage; until then the last good value is used.
+                // The group will stop when it next applies a command that reads the damaged row. Until then, the last
+                // good value is used.
                 Err(error) => tracing::error!(%error, "the control group's rows can't be read"),
             }
         }

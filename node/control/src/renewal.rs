@@ -1,8 +1,8 @@
 //! Handles a rollback of this datacenter's disks, and looks up the remembered boots of other nodes (rollback-detected).
 //!
-//! A registry that went back in time would issue volume ids and needle keys a second time. Its volumes would also
-//! accept appends at offsets where their mirrors already hold different bytes. So every volume that could accept
-//! appends is sealed, and both counters jump above anything that can have been issued in the lost period.
+//! A registry that was restored from an older copy would issue volume ids and needle keys a second time. Its volumes
+//! would also accept appends at offsets where their mirrors already hold different bytes. So every volume that could
+//! accept appends is sealed, and both counters jump above anything that can have been issued in the lost period.
 //!
 //! Invariants: this renewal happens once per incarnation, however often it is requested; no counter decreases
 //! (ids-issued-once).
@@ -15,9 +15,11 @@ use crate::machine::put;
 use crate::records::{ControlState, FEATURE_LEVEL_KEY, PEERS, Row, RowError, VOLUMES, node_key, peer_key};
 use crate::{ControlError, VolumeState};
 
-/// More volumes than can have been created in the lost time: 2 PiB of them.
+/// How many volume ids a renewal skips. This exceeds the number that can have been issued in the lost period: so many
+/// full volumes would hold 2 PiB.
 pub(crate) const VOLUMES_SKIPPED: u32 = 1 << 16;
-/// More needle keys than can have been leased in the lost time: a thousand million a day for eight hundred years.
+/// How many needle keys a renewal skips. This exceeds the number that can have been leased in the lost period: at one
+/// billion keys a day, they would last about eight hundred years.
 pub(crate) const KEYS_SKIPPED: u64 = 1 << 48;
 
 /// Why a renewal was not done.
@@ -69,7 +71,7 @@ pub struct RememberedBoot {
     pub incarnation: Incarnation,
 }
 
-/// The feature level that the datacenter of these rows uses.
+/// Reads the datacenter's feature level from the control rows in `view`.
 ///
 /// # Errors
 /// `Damaged` when the row can't be read.
@@ -94,7 +96,8 @@ pub fn remembered_incarnation(view: &dyn KvRead, datacenter: DatacenterId) -> Re
     Ok(named.max().unwrap_or(Incarnation(0)))
 }
 
-/// What the control group of `own`, whose rows are in `view`, remembers of a node of its own or of another datacenter.
+/// Looks up the last recorded boot of a node. `view` holds the control rows of datacenter `own`. The node may belong to
+/// `own` or to another datacenter.
 ///
 /// # Errors
 /// `Damaged` when a row can't be read.

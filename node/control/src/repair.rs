@@ -1,10 +1,10 @@
-//! One round of the reconciler: the leader of the control group observes, lets `plan_repair` plan, and commits the
-//! steps.
+//! One round of the reconciler: the leader of the control group collects the state of nodes and volumes, passes it to
+//! `plan_repair`, and commits the planned steps.
 //!
 //! Each node carries out its own steps (`local_repair`). A new leader continues from the rows that it finds.
 //!
 //! Invariants: only a leader confirmed by a quorum plans repairs; a step is committed before it is carried out; a step
-//! that is not committed is planned again from the then current state.
+//! that is not committed is planned again in the next round, from the state at that time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +50,8 @@ pub struct MissingLimits {
 }
 
 impl Default for MissingLimits {
-    /// `silent_after` is longer than a restart. `repair_after` is longer than the maintenance of a machine.
+    /// `silent_after` is long enough to restart a node. `repair_after` is long enough for routine maintenance of a
+    /// machine.
     fn default() -> Self {
         Self { silent_after: Duration::from_secs(60), repair_after: Duration::from_secs(900) }
     }
@@ -109,7 +110,8 @@ impl Inner {
         self.drop_expired(&registry).await
     }
 
-    /// Commits at least one command, even without volumes.
+    /// Commits one command for each batch of `MIRRORS_IN_COMMAND_MAX` volumes. If `volumes` is empty, it still commits
+    /// one command.
     async fn commit_each(
         &self,
         volumes: Vec<VolumeId>,
@@ -219,7 +221,7 @@ fn has_caught_up(registry: &Registry, volume: VolumeId, node: NodeId) -> bool {
     registry.progress.get(&(source, node)).is_some_and(|progress| progress.data >= committed)
 }
 
-/// None for a dropped volume, which has no copies.
+/// Converts a volume's record for the repair planner. Returns `None` for a dropped volume, which has no copies.
 pub(crate) fn repair_volume(record: &VolumeRecord) -> Option<RepairVolume> {
     Some(RepairVolume {
         volume: record.id,

@@ -1,6 +1,6 @@
-//! Rounds of repair for the simulation, which has neither gossip nor a raft group. This module derives the planner's
-//! input from the rows, and the commands that commit its steps. The production rounds are in `repair`, and use the same
-//! functions.
+//! Rounds of repair for the simulation, which has neither gossip nor a raft group. This module builds the repair
+//! planner's input from the rows of the control group, and converts the planner's steps into commands. Production nodes
+//! run their rounds in `repair`, with the same helper functions.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::registry::Registry;
 use crate::repair::{begin_copy, repair_mirrors, repair_volume};
 use crate::{Command, ControlError, CopyRecord, VolumeRecord};
 
-/// A snapshot of the rows.
+/// A snapshot of the control group's rows, taken for one round.
 #[derive(Debug, Clone)]
 pub struct RepairRound(Registry);
 

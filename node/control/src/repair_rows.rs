@@ -1,12 +1,13 @@
-//! The rows of repair, and how commands change them: copies of volumes, files that were replaced, nodes that are lost.
-//! Pure: part of the state machine.
+//! The rows that repair stores in the control group, and the commands that change them. The rows describe running
+//! copies of volumes, replaced files and lost nodes. Pure: part of the state machine.
 //!
 //! Invariants:
-//! - A copy is committed as a row before it begins, and names the replicas that it was planned on. It replaces another
-//!   replica only while those replicas are unchanged (`steps-name-their-plan`).
-//! - A replica is first removed from the volume's record, and its file is deleted only by a committed row
-//!   (`rows-delete-files`).
-//! - A node that was given up never registers again.
+//! - A copy is committed as a row before it begins. The row lists the replicas that the volume had when the copy was
+//!   planned. The finished copy replaces a replica only if the volume still has these replicas
+//!   (`steps-name-their-plan`).
+//! - A replica is first removed from the volume's record. Its node deletes the file only after a committed row has
+//!   marked the file as dropped (`rows-delete-files`).
+//! - A node that was declared lost never registers again.
 
 use meridian_index::kv::Overlay;
 use meridian_types::{DatacenterId, Epoch, NodeId, Timestamp, VolumeId};
@@ -24,7 +25,7 @@ use crate::{VolumeRecord, VolumeState, cluster_map};
 pub struct CopyRecord {
     pub volume: VolumeId,
     pub epoch: Epoch,
-    /// The replicas that it was planned on, the primary first.
+    /// The replicas of the volume when the copy was planned. The primary comes first.
     pub replicas: Vec<NodeId>,
     /// The replica that the copy replaces.
     pub replaces: NodeId,
@@ -35,7 +36,8 @@ pub struct CopyRecord {
     pub began: Timestamp,
 }
 
-/// A file on a node that was replaced by a file on another node, or will be once that file is complete.
+/// A volume file that has been replaced by a file on another node, or that will be replaced when the other file is
+/// complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedFile {
     pub node: NodeId,
@@ -90,7 +92,7 @@ pub(crate) fn begin_copy(
     Ok(committed(view, state))
 }
 
-/// Whether a copy can still take the place that was planned for it.
+/// Whether the plan of a copy is still valid: the volume is sealed, and its epoch and replicas have not changed.
 fn is_current(plant: impl meridian_types::Plant, copy: &CopyRecord, volume: &VolumeRecord) -> bool {
     if plant.has(meridian_types::Planted::StalePlanCommitted) {
         return true;
@@ -102,7 +104,8 @@ fn is_current(plant: impl meridian_types::Plant, copy: &CopyRecord, volume: &Vol
     is_as_planned && copy.replicas.contains(&copy.replaces) && !copy.replicas.contains(&copy.to) && after(&copy.primary)
 }
 
-/// Finishes a complete copy. The copy takes its planned place, or is discarded if the replicas have changed meanwhile.
+/// Records that a copy is complete. The new file becomes a replica as planned. If the replicas have changed meanwhile,
+/// the new file is discarded instead.
 pub(crate) fn finish_copy(
     plant: impl meridian_types::Plant,
     view: &mut Overlay<'_>,
@@ -162,7 +165,8 @@ pub(crate) fn read_replaced(
     })
 }
 
-/// Lets a node delete files that were replaced, unless it holds the volume again.
+/// Marks replaced files as dropped, so that the node deletes them. A file is skipped if the node has become a replica
+/// or the mirror of that volume again.
 pub(crate) fn drop_files(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -180,7 +184,7 @@ pub(crate) fn drop_files(
     })
 }
 
-/// The node has deleted these files.
+/// Removes the rows of dropped files after the node has deleted the files.
 pub(crate) fn files_dropped(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -220,7 +224,7 @@ fn change_each(
     Ok(committed(view, state))
 }
 
-/// The node with the mirror of another datacenter's volume.
+/// The node that holds the mirror of another datacenter's volume.
 fn mirror_holder(view: &Overlay<'_>, volume: VolumeId) -> Result<Option<NodeId>, Failure> {
     Ok(match Row::read(view, &mirror_key(volume))? {
         Some(Row::Mirror(mirror)) => Some(mirror.node),
@@ -229,7 +233,7 @@ fn mirror_holder(view: &Overlay<'_>, volume: VolumeId) -> Result<Option<NodeId>,
     })
 }
 
-/// The node will never return. Its data counts as missing, and it never registers again.
+/// Records that a node is permanently lost. Its data counts as missing, and it never registers again.
 pub(crate) fn lose_node(
     view: &mut Overlay<'_>,
     state: ControlState,

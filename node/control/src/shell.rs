@@ -1,11 +1,11 @@
 //! `Control`: the control group of this node behind one handle.
 //!
-//! This module starts the group in the order that rollback detection requires (rollback-detected). It has the public
-//! calls, and the background task that keeps volumes and keys ready. `machine` defines what a command changes, and
-//! `writable` decides which volumes are writable.
+//! This module starts the group in the order that rollback detection requires (rollback-detected). It contains the
+//! public API, and the task that prepares volumes and needle keys in advance. `machine` defines what a command changes,
+//! and `writable` decides which volumes are writable.
 //!
-//! Invariants: `start` returns only once this node is registered with a boot counter above all earlier ones, and before
-//! that nothing is created or issued; the background tasks end with `shutdown`, or with the last handle.
+//! Invariants: `start` registers this node with a boot counter above all earlier ones before it creates a volume or
+//! issues a key. The background tasks end at `shutdown`, or when the last handle is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -41,11 +41,11 @@ use crate::{
     Refusal, Renewal, RepairSettings, Response, VolumeRecord, VolumeState, WatermarkReport, local_repair,
 };
 
-/// A good `wait_ms_max`: longer than an election.
+/// The default for `ControlConfig::wait_ms_max`. It is longer than an election takes.
 pub const WAIT_MS_MAX_DEFAULT: u64 = 10_000;
-/// Most needle keys that are issued consecutively: a fraction of a lease, so that few keys are skipped.
+/// The maximum `count` of `next_keys`. It is small, because the rest of a lease is skipped if it has too few keys.
 pub const KEYS_IN_ROW_MAX: u64 = KEYS_IN_LEASE_MAX / 16;
-/// How often volumes and keys are prepared without a request.
+/// How often the maintenance task prepares volumes and needle keys if nothing wakes it earlier.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a quorum may take to confirm the leader. After that the check is repeated next round.
 const LEAD_CHECK_WAIT: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub struct RepairView {
     pub copies: Vec<CopyRecord>,
     /// Files that are kept until their replacement is complete, or that wait to be deleted.
     pub replaced_files: usize,
-    /// Complete mirrors of sealed volumes.
+    /// The number of mirrors of sealed volumes that are complete on their node.
     pub mirrors_whole: usize,
     pub mirrors_fetched_again: usize,
 }
@@ -67,7 +67,7 @@ pub struct RepairView {
 /// This node's progress in freeing the space of deleted data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpaceView {
-    /// Since the node started.
+    /// Bytes freed since the node started.
     pub freed_bytes: u64,
     /// The file system can't free a part of a file.
     pub has_no_holes: bool,
@@ -89,11 +89,11 @@ pub struct ControlConfig {
     pub partitions: u16,
     /// The liveness of the nodes according to gossip.
     pub liveness: Liveness,
-    /// The other member datacenters at the start, in any order; `Control::set_datacenters` changes them.
+    /// The other datacenters of the cluster at startup, in any order. `Control::set_datacenters` changes the list.
     pub mirrors_to: Vec<DatacenterId>,
     /// The cluster's default code: its volumes are created at start.
     pub code: ReplicaCode,
-    /// Set when this datacenter's disks went back in time or were lost (rollback-detected).
+    /// Set if this datacenter's disks were lost or restored from an older copy (rollback-detected).
     pub renewal: Option<Renewal>,
     pub missing: MissingLimits,
     /// This datacenter's cluster map from the configuration, used while none is committed.
@@ -126,18 +126,18 @@ pub(crate) struct Inner {
     registry_changed: watch::Sender<u64>,
     stop: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
-    /// Handles commands that other nodes forward. The host knows the handler only while this field keeps it alive.
+    /// Handles commands that other nodes forward. `RaftHost` does not own the handler, so this field keeps it alive.
     _commands: Arc<dyn ForwardHandler>,
 }
 
 impl Control {
-    /// Starts the group, registers the node with its boot counter (rollback-detected), leases a key range and has the
-    /// volumes of the default code ready. `replicas` are attached to the registry. A code that can't be met, or a full
-    /// disk, does not fail the start: `lease_volume` reports it.
+    /// Starts the group, registers the node with its boot counter (rollback-detected), leases a key range and creates
+    /// the volumes of the default code. Also connects `replicas` to the registry. The start succeeds even if the code
+    /// can't be met or the disk is full; `lease_volume` then returns the error.
     ///
     /// # Errors
-    /// `BootCounterWentBack` or `RegistryWentBack` when a disk went back in time; `Unavailable` without a leader in
-    /// time.
+    /// `BootCounterWentBack` or `RegistryWentBack` if a disk was restored from an older copy. `Unavailable` if no
+    /// leader is elected in time.
     pub async fn start(
         config: ControlConfig,
         host: Arc<RaftHost>,
@@ -190,8 +190,8 @@ impl Control {
         Ok(Control { inner })
     }
 
-    /// Makes the control group follow the committed plan of the raft groups: call it after the start and after each
-    /// change. The same plan again changes nothing. `Meta::apply_plan` does this for the other groups.
+    /// Changes the control group's members to match the committed plan. Call it after the start and after each change
+    /// of the plan. The call is idempotent. `Meta::apply_plan` does this for the other groups.
     pub fn apply_plan(&self, plan: &GroupPlan) {
         self.inner.proposing.group.change_members(GroupMembers::from(plan));
     }
@@ -206,8 +206,8 @@ impl Control {
         self.inner.host.has_members(GroupId::CONTROL, &GroupMembers::from(plan)).await
     }
 
-    /// Whether this datacenter's registered nodes and the other members can meet a code, all assumed to be live
-    /// (code-fits-machines).
+    /// Checks that a replica code can be met with this datacenter's registered nodes and the other datacenters. All of
+    /// them are assumed to be live (code-fits-machines).
     ///
     /// # Errors
     /// `Placement` says what is missing.
@@ -215,7 +215,7 @@ impl Control {
         Ok(self.inner.writable.place.check(&self.inner.proposing.cache.get(), code)?)
     }
 
-    /// A writable open volume of that code on this node. No round trip in the normal case.
+    /// Returns an open volume with this replica code that this node can write to. Normally needs no round trip.
     ///
     /// # Errors
     /// `Placement` says what is missing for the code; `Volume` means that no file can be created.
@@ -237,8 +237,8 @@ impl Control {
         Ok(Fid { volume, key: self.inner.next_key().await?, cookie: entropy::cookie() })
     }
 
-    /// The first of `count` consecutive needle keys, none of which was ever issued before: for callers that name
-    /// several needles of one volume at once. `count` is at most `KEYS_IN_ROW_MAX`.
+    /// Reserves `count` consecutive needle keys that were never issued before, and returns the first. Used by callers
+    /// that need several keys for one volume at once. `count` is at most `KEYS_IN_ROW_MAX`.
     ///
     /// # Errors
     /// As `next_fid`.
@@ -247,7 +247,7 @@ impl Control {
         self.inner.next_keys(count).await
     }
 
-    /// Reports that an append to the volume failed or that it is full. It is no longer leased, and is sealed in the
+    /// Reports that an append failed or that the volume is full. The volume is no longer leased, and is sealed in the
     /// background. A volume that is not in use here is left as it is.
     pub async fn report_failed(&self, volume: VolumeId) {
         self.inner.report_failed(volume);
@@ -270,9 +270,9 @@ impl Control {
         self.inner.proposing.cache.get().volume(volume).cloned()
     }
 
-    /// Commits that no later volume is created at or below `t`; returns the closed timestamp, at least `t`
-    /// (closed-before-watermark). Needs no round trip if the registry is already closed that far. The replication
-    /// driver decides when to close.
+    /// Closes the registry at `t`: every later volume gets a creation time above `t` (closed-before-watermark). Returns
+    /// the closed timestamp, which is at least `t`. Needs no round trip if the registry is already closed that far. The
+    /// replication driver decides when to close.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -288,8 +288,8 @@ impl Control {
         }
     }
 
-    /// A later call of `volumes()` returns all volumes that hold, or will ever hold, anything stamped at or below this
-    /// timestamp. Use `registry` for a consistent snapshot of both.
+    /// The registry's closed timestamp. A later call of `volumes()` includes every volume that can ever hold data
+    /// stamped at or below it. `registry` returns the timestamp and the volumes as one snapshot.
     pub fn registry_closed(&self) -> Timestamp {
         self.inner.proposing.cache.get().state.registry_closed
     }
@@ -300,8 +300,8 @@ impl Control {
         VolumeRegistry(self.inner.proposing.cache.get())
     }
 
-    /// Commits this node's progress on all sources in one command; each figure only moves forward. Also closes the
-    /// registry.
+    /// Commits this node's replication progress for all source datacenters in one command. Committed progress never
+    /// decreases. Also closes the registry.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -328,8 +328,8 @@ impl Control {
         self.inner.proposing.cache.get().mirrors.clone()
     }
 
-    /// How often mirrors of a source were moved to this node, for its next report. Read this before `mirrors`, from
-    /// which the report's watermark is computed (closed-before-watermark).
+    /// How many times mirrors of a source were moved to this node. The next report includes this count. Read it before
+    /// calling `mirrors` to compute the watermark of that report (closed-before-watermark).
     pub fn mirror_moves(&self, source: DatacenterId) -> u64 {
         let registry = self.inner.proposing.cache.get();
         registry.progress.get(&(source, self.inner.config.node)).map_or(0, |progress| progress.moves)
@@ -395,7 +395,7 @@ impl Control {
         Ok(())
     }
 
-    /// Copies and losses, as committed.
+    /// The committed state of repair: running copies, replaced files and mirrors of sealed volumes.
     pub fn repair(&self) -> RepairView {
         let registry = self.inner.proposing.cache.get();
         RepairView {
@@ -407,7 +407,7 @@ impl Control {
         }
     }
 
-    /// Commits that the mirrors of these volumes are deleted on this node: their datacenters have dropped them.
+    /// Commits that this node has deleted these mirrors, because the source datacenters have dropped the volumes.
     ///
     /// # Errors
     /// As any command; the call is safe to retry after any error.
@@ -500,8 +500,8 @@ impl Control {
         self.inner.proposing.cache.get().watermarks.clone()
     }
 
-    /// Remembers a peer's boot; refuses one that went back in the same incarnation (rollback-detected). Repeating the
-    /// same boot is allowed, because a peer sends a hello on every connection.
+    /// Records a peer's boot counter, and refuses a counter that has decreased within an incarnation
+    /// (rollback-detected). The same boot may be registered again, because a peer sends it on every connection.
     ///
     /// # Errors
     /// `PeerWentBack`: the peer must not be served.
@@ -524,12 +524,12 @@ impl Control {
         self.inner.proposing.cache.get().peers.clone()
     }
 
-    /// The newest versions of commands and rows that all nodes of this datacenter understand.
+    /// The committed feature level. All nodes of this datacenter understand the commands and rows of this level.
     pub fn feature_level(&self) -> FeatureLevel {
         self.inner.proposing.cache.get().feature_level
     }
 
-    /// This datacenter's own boot counter, which it reports to its peers: raised by each registration of a node.
+    /// The boot counter that this datacenter reports to its peers. Each registration of a node increments it.
     pub fn boot_counter(&self) -> u64 {
         self.inner.proposing.cache.get().state.boot_counter
     }
@@ -590,11 +590,11 @@ impl Inner {
         self.writable.place.can_do_without(&self.registry(), code, node)
     }
 
-    /// Lists the files, waits for a leader, registers and checks the files. Only then leases keys and creates volumes.
+    /// Waits for a leader, registers this node and checks its volume files. Only then leases keys and creates volumes.
     async fn join(&self) -> Result<(), ControlError> {
         let files = self.writable.own_files();
         self.proposing.led(Duration::from_millis(self.config.join_wait_ms_max)).await?;
-        // Committed and applied here: from now on this node's view is as recent as its registration.
+        // This returns after the registration is applied here, so the local registry includes all earlier commands.
         self.register_node().await?;
         self.renew().await?;
         let registry = self.proposing.cache.get();
@@ -681,7 +681,7 @@ impl Inner {
         matches!(tokio::time::timeout(LEAD_CHECK_WAIT, self.proposing.group.read_index()).await, Ok(Ok(_)))
     }
 
-    /// Whether all nodes but `lost` understand the commands of repair.
+    /// Fails unless all nodes except `lost` understand the repair commands.
     fn check_level(&self, lost: Option<NodeId>) -> Result<(), ControlError> {
         let registry = self.proposing.cache.get();
         if registry.feature_level.max(self.understood_level(&registry, lost)) >= REPAIR_LEVEL {

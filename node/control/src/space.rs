@@ -1,12 +1,12 @@
 //! Frees the space of deleted data on this node's disk.
 //!
-//! A worker looks for sealed volumes and mirrors with deleted needles, and punches holes where these are
-//! (`meridian_volume::HolePunch`). It reports volumes in which nothing is live any more, which the control group then
-//! drops. An open volume with much garbage is sealed early, because only sealed volumes free space. The worker also
-//! moves the indexes of sealed volumes and mirrors to the disk.
+//! A worker looks for sealed volumes and mirrors with deleted needles, and punches holes in place of these needles
+//! (`meridian_volume::HolePunch`). It reports volumes without live needles to the control group, which then drops them.
+//! An open volume with much garbage is sealed early, because only sealed volumes free space. The worker also moves the
+//! indexes of sealed volumes and mirrors to the disk.
 //!
 //! Invariants: the worker changes only this node's files, and punches holes without agreement from other nodes. It
-//! stops while repair is paused. It throttles itself in favour of clients (see `pause_after`).
+//! frees no space while repair is paused. It throttles itself in favour of clients (see `pause_after`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -22,14 +22,15 @@ use crate::command::{Command, MIRRORS_IN_COMMAND_MAX};
 use crate::shell::{Inner, stopped};
 use crate::{ControlError, VolumeState};
 
-/// From this level on all nodes of all datacenters understand volume files with gaps, and dropped volumes.
+/// The feature level that introduces volume files with gaps, and dropped volumes. No space is freed until all nodes of
+/// all datacenters support it.
 pub(crate) const SPACE_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The pause between two searches for deleted data.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
-/// Bytes that one node frees in a second, at most.
+/// The maximum number of bytes that one node frees per second.
 const FREED_PER_SECOND_MAX: u64 = 512 << 20;
-/// Bytes of one step.
+/// The number of bytes that one step of hole punching or packing processes.
 const STEP_SIZE: u64 = 4 << 20;
 /// After a step the worker sleeps for this many times as long as the step took. Steps take longer on a busy disk, so
 /// clients always get at least four fifths of the disk's time.
@@ -48,7 +49,7 @@ const SEAL_SHARE: u64 = 4;
 /// What the worker has done, for status and metrics.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceWork {
-    /// Since the node started.
+    /// Bytes freed since the node started.
     freed_bytes: AtomicU64,
     /// The file system can't free a part of a file.
     has_no_holes: AtomicBool,
@@ -137,7 +138,8 @@ async fn round(inner: &Inner, volumes: &VolumeSet, searched: &mut Searched) {
 /// Whether enough has been deleted since the last search to look at the whole volume again.
 fn is_due(state: &VolumeStatus, searched: &Searched, now: Instant) -> bool {
     let deleted = state.space.deleted_bytes;
-    // Empty volumes are searched too, because a replica elsewhere may keep them from being dropped.
+    // Volumes without live needles are searched too. Such a volume is not dropped until its other replicas are empty as
+    // well.
     if !(state.sealed || state.mirror) || state.failed.is_some() || deleted == 0 {
         return false;
     }
@@ -194,7 +196,7 @@ fn pause_after(size: u64, took: Duration) -> Duration {
     budget.saturating_sub(took).max(took * REST_FACTOR)
 }
 
-/// Reports the volumes of this datacenter in which nothing is live here.
+/// Reports the sealed volumes of this datacenter whose replica on this node has no live needles.
 async fn report_empty(inner: &Inner, states: &[VolumeStatus]) -> Result<(), ControlError> {
     let (registry, node) = (inner.registry(), inner.config.node);
     let is_empty = |state: &&VolumeStatus| {

@@ -1,13 +1,15 @@
 //! Derives the watermarks of the datacenter from the reports of its nodes. Pure: part of the state machine.
 //!
-//! W_meta of a source is the minimum, over all partitions and the catalog, of what their leaders have applied. W_data
-//! is the minimum of W_meta and the progress of each node that holds mirrors of the source.
+//! Each source datacenter has two watermarks. The leader of each partition, and of the catalog, reports how far it has
+//! applied the source's changes. The metadata watermark, W_meta, is the minimum of these timestamps. The data
+//! watermark, W_data, is the minimum of W_meta and the progress of each node that holds mirrors of the source.
 //!
 //! Invariants (closed-before-watermark):
-//! - A partition, or a node with mirrors, counts as zero until it has reported.
+//! - The progress of a partition, or of a node with mirrors, counts as zero until its first report.
 //! - Both watermarks only move forward.
-//! - A node reports no progress beyond the list of volumes that it knows, and counts a volume without a holder as zero.
-//!   So a watermark can't pass a mirror that was assigned to another node meanwhile.
+//! - A node's progress never exceeds the timestamp up to which it knows all volumes of the source. A volume whose
+//!   mirror is not assigned to a node yet counts as having zero progress. So a watermark can't advance past data whose
+//!   mirror was assigned to another node meanwhile.
 
 use meridian_index::kv::Overlay;
 use meridian_types::{NodeId, PartitionId, Timestamp};

@@ -6,7 +6,7 @@
 //!
 //! The primary of a volume is this node if the code can be met with this node as primary. Otherwise another node is the
 //! primary, and appends are sent there. The leader of the control group also seals the volumes that the repair planner
-//! names.
+//! selects for sealing.
 //!
 //! Invariants: a volume is writable here only once its registration and its `OpenVolume` are committed and its files
 //! exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, never in place of one
@@ -40,7 +40,7 @@ use crate::{Command, CommittedLengths, ControlError, VolumeRecord, VolumeState};
 /// Open volumes that are kept ready for each code in use: one to write, one to take over when it fills or fails.
 pub const VOLUMES_OPEN_TARGET: usize = 2;
 
-/// Attempts to create the files of one volume, or to place it, before a writer gets an error.
+/// How many volumes in a row may fail to be created before a writer gets an error. Each attempt selects nodes again.
 const PLACE_ATTEMPTS_MAX: usize = 4;
 /// A request to a node that does not know a new volume yet is repeated after this pause, up to this time limit.
 const UNKNOWN_VOLUME_PAUSE: Duration = Duration::from_millis(20);
@@ -99,7 +99,7 @@ impl Writable {
         }
     }
 
-    /// The volume to write now: open, with all its nodes live as far as is known.
+    /// Returns the volume to write to now. It is open, and none of its nodes is known to be down.
     pub(crate) fn first(&self, class: impl Into<VolumeClass>) -> Option<VolumeId> {
         let class = self.place.possible(class.into());
         let leased = self.leased.lock();
@@ -118,13 +118,14 @@ impl Writable {
         open.iter().filter(is_usable).find(is_quick).or_else(|| open.iter().find(is_usable)).copied()
     }
 
-    /// Whether the disk here has room for more of a volume, if it is here.
+    /// Whether this node's disk has room for appends to a volume. Always true if the volume has no file on this node.
     pub(crate) fn has_room(&self, volume: VolumeId) -> bool {
         self.files.role(volume).is_none() || self.files.has_room()
     }
 
-    /// Creates the volume to write now, unless another task just did. While none can be created, waits until
-    /// `VOLUME_WAIT_MAX` after the first refusal of the class; later callers are refused at once.
+    /// Creates a volume to write to, unless another task has just created one. After a temporary failure, retries until
+    /// `VOLUME_WAIT_MAX` has passed since the first failure for this class. After that time, callers get the error
+    /// without waiting.
     pub(crate) async fn make_first(&self, class: impl Into<VolumeClass>) -> Result<VolumeId, ControlError> {
         let class = self.place.possible(class.into());
         loop {
@@ -137,7 +138,8 @@ impl Writable {
         }
     }
 
-    /// Notes that a class has no volume now. Returns whether that began less than `VOLUME_WAIT_MAX` ago.
+    /// Records that no volume of a class could be created. Returns whether the current series of failures began less
+    /// than `VOLUME_WAIT_MAX` ago.
     fn may_wait(&self, class: VolumeClass) -> bool {
         let (mut leased, now) = (self.leased.lock(), Instant::now());
         let (since, last) = leased.refused.entry(class).or_insert((now, now));
@@ -167,8 +169,8 @@ impl Writable {
         }
     }
 
-    /// Notes which nodes gossip finds. Every node does this, so that the next leader knows how long a node has been
-    /// silent.
+    /// Records which nodes are live according to gossip. Every node does this, so that a newly elected leader already
+    /// knows how long a node has been silent.
     pub(crate) fn listen(&self) {
         let registry = self.proposing.cache.get();
         let others = registry.nodes.iter().map(|node| node.id).filter(|node| *node != self.place.node);
@@ -184,8 +186,9 @@ impl Writable {
         }
     }
 
-    /// Retires the volumes that this node leads when its disk is full and other nodes have room, so that writes go to
-    /// those nodes. A volume that another node leads is retired by the first append that finds no room here.
+    /// If this node's disk is full and other nodes have room, retires the volumes whose primary is this node, so that
+    /// writes go to the other nodes. A volume with another primary is retired when an append fails on this node's full
+    /// disk.
     pub(crate) fn leave_full_disk(&self) {
         if !self.place.is_full_here() {
             return;
@@ -200,7 +203,8 @@ impl Writable {
         }
     }
 
-    /// Retires the volumes that this node leads and that hold much garbage. Only a sealed volume frees its space.
+    /// Retires the volumes that contain much deleted data and whose primary is this node. Only a sealed volume frees
+    /// its space.
     pub(crate) fn leave_garbage(&self) {
         let open: Vec<VolumeId> = self.leased.lock().open.values().flatten().copied().collect();
         let registry = self.proposing.cache.get();
@@ -214,7 +218,7 @@ impl Writable {
         }
     }
 
-    /// Retires the volumes of expiring blobs that no blob can be written to any more.
+    /// Retires the volumes for expiring blobs that no longer accept new blobs.
     fn retire_expiring(&self) {
         let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
         let is_open = |volume: VolumeId| registry.volume(volume).is_some_and(|it| it.state <= VolumeState::Open);
@@ -226,8 +230,8 @@ impl Writable {
         self.leased.lock().open.retain(|class, volumes| class.ttl_ms.is_none() || !volumes.is_empty());
     }
 
-    /// Retires open volumes whose local file is missing, so that their data is copied from the other replicas
-    /// (`local_repair`).
+    /// Retires the open volumes of which this node is a secondary and whose local file is missing, so that their data
+    /// is copied from the other replicas (`local_repair`).
     pub(crate) fn retire_missing(&self) {
         let registry = self.proposing.cache.get();
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
@@ -273,7 +277,8 @@ impl Writable {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Creates volumes of a class until `target` of them are writable. Volumes that are already registered come first.
+    /// Creates volumes of a class until `target` of them are writable. Volumes that are already registered are used
+    /// before new ones are created.
     async fn grow(&self, class: VolumeClass, target: usize) -> Result<(), ControlError> {
         let _growing = self.growing.lock().await;
         self.adopt().await?;
@@ -310,7 +315,7 @@ impl Writable {
         open.filter(|record| self.place.can_append(record)).count()
     }
 
-    /// An open volume that another node leads, for a code that can't be met with this node as the primary.
+    /// Finds an existing open volume to write to, if the code can't be met with this node as the primary.
     fn another_nodes(&self, class: VolumeClass) -> Option<VolumeRecord> {
         let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
         let set = self.place.select(&registry, class.code).ok()?;
@@ -351,8 +356,8 @@ impl Writable {
                 VolumeState::Open if is_leased => {}
                 VolumeState::Open => match self.files.state(record.id) {
                     Some(status) if !status.sealed && !status.fenced && status.failed.is_none() => {
-                        // Add the volume before resuming it, because a failed resume can only retire a volume that was
-                        // added.
+                        // Add the volume to `open` before resuming it. A failed resume calls `retire`, which ignores
+                        // volumes that are not in `open`.
                         self.add(record);
                         if status.durable > status.committed {
                             self.resume(record.id);
@@ -395,7 +400,7 @@ impl Writable {
         }
     }
 
-    /// Registers a volume of a class, led by this node if it can be.
+    /// Registers a new volume of a class. This node becomes its primary if possible.
     async fn register(&self, class: VolumeClass) -> Result<VolumeRecord, ControlError> {
         let code = class.code;
         let registry = self.proposing.cache.get();
@@ -455,8 +460,8 @@ impl Writable {
         let registry = self.proposing.cache.get();
         let record = registry.volume(volume).ok_or(ControlError::NoSuchVolume { volume })?;
         let record = match record.state {
-            // The volume never accepted an append, so no other node has to confirm its length. Otherwise a volume whose
-            // node died before creating its files would hold W_data until that node is back.
+            // The volume never accepted an append, so no other node has to confirm its length. Waiting for a node that
+            // died before creating its file would stall the data watermark (W_data) until that node is back.
             VolumeState::Creating => self.proposing.propose_volume(Command::AbandonVolume { volume }).await?,
             VolumeState::Open => {
                 let command = Command::BeginSeal { volume, epoch: record.epoch };
@@ -494,7 +499,8 @@ impl Writable {
         Ok(())
     }
 
-    /// The final length of a sealing volume: that of its replicas, or of its mirrors if no complete replica is left.
+    /// Determines the final length of a volume that is being sealed. The length comes from the replicas, or from the
+    /// mirrors if no complete replica is left.
     async fn end_of(&self, registry: &Registry, record: &VolumeRecord, is_sole: bool) -> Result<u64, ControlError> {
         if registry.has_lost(record, &[]) {
             return self.mirrored(record.id).await;
@@ -520,7 +526,7 @@ impl Writable {
             false => self.replicas.seal(volume, epoch, known).await.map_err(replica_error)?.length,
         };
         if length < known {
-            // The disk of the only replica went back in time.
+            // Committed bytes are missing: the disk of the only replica was restored from an older copy.
             return Err(ControlError::LostBytes { volume, length, known });
         }
         Ok(length)
@@ -540,14 +546,14 @@ impl Writable {
         Ok(length.max(VOLUME_HEADER_SIZE))
     }
 
-    /// The files here whose volumes this datacenter registers.
+    /// The files on this node that belong to volumes of this datacenter. Mirrors are excluded.
     pub(crate) fn own_files(&self) -> Vec<VolumeStatus> {
         let own = |volume: VolumeId| volume.datacenter() == self.place.datacenter.0;
         self.files.states().into_iter().filter(|status| !status.mirror && own(status.header.volume)).collect()
     }
 
-    /// Fails if the registry does not account for one of `files`. Such a file means that the registry went back in
-    /// time, and would issue ids and offsets again (ids-issued-once, rollback-detected).
+    /// Fails if the registry does not account for one of `files`. Such a file means that the registry was lost or
+    /// restored from an older copy, and would issue ids and offsets again (ids-issued-once, rollback-detected).
     ///
     /// Call this before anything is created, with the files as they were before this node registered. A later listing
     /// could cause a false alarm: another node may seal a volume at any time, and the new epoch may reach the local

@@ -78,7 +78,7 @@ async fn keys_and_volume_ids_are_never_issued_twice_across_restarts() {
         let next = stack.control.lease_volume(code("200")).await.unwrap();
         assert!(next != volume && !retired.contains(&volume), "a retired volume came back");
         if life % 2 == 0 {
-            // Even runs wait for the seal. Odd runs stop at an arbitrary point of it.
+            // Even runs wait until the volume is sealed. Odd runs stop at an arbitrary point during the seal.
             stack.until_state(volume, VolumeState::Sealed).await;
             retired.insert(volume);
         }

@@ -1,4 +1,5 @@
-//! The file `clock.bound`: the limit of the timestamps that this node may have issued (stamps-below-durable-bound).
+//! The file `clock.bound` stores the bound: an upper limit for the timestamps that this node may have issued
+//! (stamps-below-durable-bound).
 //!
 //! ```text
 //! two slots of 4096 bytes; in each: length u8 | record(ClockBound, 1): counter, bound
@@ -9,7 +10,7 @@
 //! counter is valid. They are 4096 bytes apart, so that no device writes both at once. See docs/formats/clock-bound.md.
 //!
 //! The third slot records that the other datacenters have given up this one, that is, declared it lost. It is in this
-//! file because, like the bound, it determines whether the node may issue a stamp.
+//! file because, like the bound, it determines whether the node may stamp new writes.
 //!
 //! Invariants: a bound is durable before `write` returns; a file that exists has at least one intact slot, because it
 //! is renamed into place only after that slot is synced.
@@ -77,7 +78,8 @@ impl BoundFile {
         let Some((counter, bound)) = newest else {
             return Err(BoundError::Damaged { path: path.to_owned(), reason: reasons.join("; ") });
         };
-        // A damaged third slot counts as missing. That is safe, because the other datacenters repeat their notice.
+        // A damaged third slot counts as missing. That is safe, because the other datacenters notify this one again
+        // that it was given up.
         let is_given_up = read_slot(GIVEN_UP_OFFSET)? == given_up_slot();
         Ok((Self { file, counter, is_given_up }, (bound != Timestamp::ZERO).then_some(bound)))
     }

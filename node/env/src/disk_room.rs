@@ -1,9 +1,9 @@
-//! Room for metadata on a disk that objects, or other programs, have filled (full-disk-keeps-metadata).
+//! Keeps space available for metadata when objects or other programs fill the disk (full-disk-keeps-metadata).
 //!
 //! The metadata store cannot continue after a write to its log has run out of space. It therefore checks the free space
 //! before each sync, and waits while there is too little. During the wait the store acknowledges no writes, but it
-//! still serves reads. Shortly before the disk is that full, a ballast file beside the log is deleted. The freed space
-//! lets object deletes and log trimming run, and these free more space.
+//! still serves reads. Shortly before the disk is that full, the ballast is deleted: a file beside the log that exists
+//! only to reserve space. The freed space lets object deletes and log trimming run, and these free more space.
 //!
 //! ```text
 //! free space   what is still accepted
@@ -13,7 +13,8 @@
 //!     16 MiB   deletes, raft, cursors and trimming; below it the log waits
 //! ```
 //!
-//! Invariants: the ballast is created only if it leaves room for objects; `look` never reports more room than there is.
+//! Invariants: the ballast is created only if it leaves room for objects; `look` never reports more room than the
+//! measured free space allows.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -29,11 +30,12 @@ use crate::free_bytes;
 const BALLAST_NAME: &str = "ballast";
 /// The size of the ballast: room for about 100,000 deletes.
 pub const BALLAST_BYTES: u64 = 64 << 20;
-/// Below this the ballast is deleted.
+/// The ballast is deleted when fewer bytes than this are free.
 const BALLAST_KEPT_MIN: u64 = 32 << 20;
-/// Below this only deletes are accepted.
+/// Only deletes are accepted when fewer bytes than this are free.
 const NEW_OBJECTS_MIN: u64 = 128 << 20;
-/// Below this the log waits. Writes between two syncs and the tables of the store need some room as well.
+/// Log writes wait when fewer bytes than this are free. The margin is for the data written between two syncs, and for
+/// the table files of the store.
 const LOG_MIN: u64 = 16 << 20;
 /// Hysteresis: this much extra space must be free before more kinds of writes are accepted again. Otherwise temporary
 /// files would change the state all the time.

@@ -1,7 +1,7 @@
 //! Randomness of the operating system, and ids made from it.
 //!
-//! Invariants: bytes for keys are generated on request. Bytes for ids are generated in advance, to save time: every
-//! write needs two ids. Each byte is used once.
+//! Invariants: bytes for cryptographic keys are generated on request. Bytes for ids are generated in advance, to save
+//! time: every write needs two ids. Each byte is used once.
 
 use std::cell::RefCell;
 
@@ -19,7 +19,7 @@ thread_local! {
     static DRAWN: RefCell<Ahead> = const { RefCell::new(Ahead { bytes: [0; AHEAD], used: AHEAD }) };
 }
 
-/// Fills `bytes` with random bytes suitable for keys.
+/// Fills `bytes` with random bytes suitable for cryptographic keys.
 pub fn fill(bytes: &mut [u8]) {
     // Without entropy a node can create neither keys nor ids, so it must not continue.
     aws_lc_rs::rand::fill(bytes).expect("the operating system gives entropy");

@@ -27,7 +27,8 @@ use crate::{Clock, Disk, RealDisk};
 
 /// Longest sleep before a waiter tries again; it wakes earlier when the bound advances.
 const RETRY_MS: u64 = 20;
-/// How long stamps wait after a step of the wall clock; the comparison with the peers' clocks takes a second or two.
+/// How long a request for a stamp waits after the wall clock has jumped. The new time must first be compared with the
+/// peers' clocks, which takes a second or two.
 const STEP_WAIT_MS: u64 = 4_000;
 /// The longest wait after a restart, as a multiple of the allowed skew. A longer wait means that the wall clock went
 /// back, and is an error.
@@ -53,7 +54,7 @@ struct Shared {
     /// No more stamps are issued.
     forbidden: AtomicBool,
     given_up: AtomicBool,
-    /// The monotonic time until which stamps wait because the wall clock has stepped; 0 if it has not.
+    /// After a jump of the wall clock, requests for stamps wait until this monotonic time. 0 if there was no jump.
     step_wait_until_ms: AtomicU64,
 }
 
@@ -66,11 +67,12 @@ struct State {
 }
 
 impl HybridClock {
-    /// Opens the clock whose bound is in the file `path` (created when missing) on the machine's file system, as a
-    /// failure domain of its own.
+    /// Opens the clock. Its bound is stored in the file `path`, which is created if it is missing. The file gets its
+    /// own `RealDisk`, so an I/O error on another file does not stop the clock.
     ///
     /// # Errors
-    /// `BoundError::Damaged` when the previous process's bound cannot be read: this node could issue a stamp twice.
+    /// `BoundError::Damaged` when the previous process's bound cannot be read. Without that bound, this node could
+    /// issue a stamp twice.
     pub fn open(path: &Path, clock: Arc<dyn Clock>, config: ClockConfig) -> Result<Arc<Self>, BoundError> {
         Self::open_on(&*RealDisk::new(), path, clock, config)
     }
@@ -110,7 +112,8 @@ impl HybridClock {
     }
 
     /// As `next`, but waits until the bound is persisted and, after a restart, until the wall clock has passed the old
-    /// bound. Each wait takes at most about half the allowed skew.
+    /// bound. Each of these waits takes at most about half the allowed skew. After a jump of the wall clock, it waits
+    /// up to `STEP_WAIT_MS` for the new time to be accepted.
     ///
     /// # Errors
     /// `WaitForBound` when the bound cannot be persisted any more (`failed` returns the reason); `RestartWait` when the
@@ -146,22 +149,23 @@ impl HybridClock {
         }
     }
 
-    /// Merges a stamp of this datacenter: an applied entry, a chunk, a closed timestamp.
+    /// Advances the clock to a timestamp from this datacenter, so that later stamps are greater. The timestamp may come
+    /// from an applied entry or a chunk, or be a closed timestamp.
     pub fn observe(&self, seen: Timestamp) {
         self.shared.state.lock().guard.observe(seen);
     }
 
-    /// Merges a stamp of another datacenter.
+    /// Like `observe`, but for a stamp from another datacenter.
     ///
     /// # Errors
-    /// `Skewed` when it is further ahead of the wall clock than allowed: it is not merged.
+    /// `Skewed` if the stamp is further ahead of the wall clock than allowed. The clock is then unchanged.
     pub fn observe_remote(&self, remote: Timestamp) -> Result<(), ClockError> {
         let mut state = self.shared.state.lock();
         let wall = self.shared.clock.wall();
         state.guard.observe_remote(wall, remote)
     }
 
-    /// Whether a remote stamp is close enough to the local wall clock; merges nothing.
+    /// Checks that a remote stamp is not too far ahead of the local wall clock. Does not advance the clock.
     ///
     /// # Errors
     /// `Skewed`.
@@ -169,7 +173,8 @@ impl HybridClock {
         self.shared.state.lock().guard.check_remote(self.shared.clock.wall(), remote)
     }
 
-    /// Whether stamps of a clock that is this far ahead of the local one are refused.
+    /// Whether a clock that is `offset_ms` ahead of the local clock exceeds the allowed skew. Its stamps are then
+    /// refused.
     pub fn is_too_far_ahead(&self, offset_ms: i64) -> bool {
         offset_ms > 0 && offset_ms.unsigned_abs() > self.config.skew_ms_max
     }
@@ -183,7 +188,8 @@ impl HybridClock {
         self.shared.state.lock().guard.check_peers(siblings_ms, others_ms)
     }
 
-    /// Accepts the current wall clock: for the only node of a cluster, which has no peer to compare it with.
+    /// Accepts the current wall clock as correct. Used in a single-node cluster, where there is no peer to compare the
+    /// clock with.
     pub fn accept_wall(&self) {
         self.shared.state.lock().guard.accept_wall();
     }
@@ -216,15 +222,15 @@ impl HybridClock {
         self.last().max(self.wall().plus_ms(2 * self.config.skew_ms_max))
     }
 
-    /// Permanently stops issuing stamps in this process, because its disk went back in time (rollback-detected): new
-    /// writes would follow a history that differs from the one that the other nodes know.
+    /// Permanently stops issuing stamps in this process, because its disk was restored from an older copy
+    /// (rollback-detected). New writes would follow a history that differs from the one that the other nodes know.
     pub fn forbid(&self) {
         self.shared.forbidden.store(true, Ordering::Relaxed);
     }
 
-    /// Records that the other datacenters have given up this datacenter (`forgotten-gets-notice`). From now on no
-    /// client write is stamped. Reads continue. The state survives a restart, even without a link to the other
-    /// datacenters.
+    /// Records that the other datacenters have declared this datacenter lost (`forgotten-gets-notice`). The clock still
+    /// issues stamps, but callers check `is_given_up` and refuse client writes. Reads continue. The flag is stored on
+    /// disk, so it is set after a restart even if the other datacenters can't be reached.
     pub fn give_up(&self) {
         if !self.shared.given_up.swap(true, Ordering::Relaxed) {
             self.shared.state.lock().notes_given_up = true;
@@ -236,7 +242,8 @@ impl HybridClock {
         self.shared.given_up.load(Ordering::Relaxed)
     }
 
-    /// Why the bound cannot be persisted any more, if so: the node issues no stamps above the last one.
+    /// The error that prevents the bound from being persisted, if any. After such an error, the node issues no stamps
+    /// above the last durable bound.
     pub fn failed(&self) -> Option<&str> {
         self.shared.failed.get().map(String::as_str)
     }

@@ -1,5 +1,5 @@
-//! The only access to clock, entropy and disk. Everything else in `node/` takes these as a trait or a handle, so that
-//! tests and simulations can replace them.
+//! This crate provides all access to the clock, entropy and the disk. Other code in `node/` receives them as a trait or
+//! a handle, so that tests and simulations can replace them.
 //!
 //! This crate makes no decisions about data: `ClockGuard` decides which stamps may be issued, and the owner of a file
 //! defines its contents.

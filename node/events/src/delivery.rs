@@ -1,7 +1,7 @@
 //! Event delivery for one rule in one partition: performs the effects of `EventDelivery`.
 //!
 //! A delivery runs while this node leads the partition, and can be dropped at any point when the leadership ends. The
-//! next delivery resumes from the committed progress, and sends all later events again.
+//! next delivery resumes from the committed progress, so events that were sent after the last commit are sent again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +28,8 @@ pub(crate) struct Delivery {
     pub partition: PartitionId,
     pub bucket: Arc<BucketRow>,
     pub rule: EventRule,
-    /// `None`: the webhook is not configured on this node. Its events wait for a leader on which it is configured.
+    /// `None` if the webhook is not configured on this node. The events then wait until a node that has the webhook
+    /// leads the partition.
     pub webhook: Option<Arc<Webhook>>,
     pub figures: Arc<Figures>,
     /// Notified when the partition has applied new entries.
@@ -51,7 +52,7 @@ impl Delivery {
         EventTarget { bucket: self.bucket.id, id: self.rule.id.clone() }
     }
 
-    /// Sends events until it is dropped.
+    /// Sends events until this future is dropped.
     pub async fn run(self) -> Result<(), DeliveryError> {
         let (began, mut reported) = (Instant::now(), self.committed().await?);
         let Some(webhook) = &self.webhook else {
@@ -121,7 +122,8 @@ impl Delivery {
         }
     }
 
-    /// The progress that the last leader committed. A new rule starts at the time when it was added.
+    /// Returns the committed progress of the rule. For a new rule, first commits an initial progress at the time when
+    /// the rule was added.
     async fn committed(&self) -> Result<DeliveryProgress, DeliveryError> {
         let progress = {
             let (view, target) = (self.meta.local_view(self.partition)?, self.target());

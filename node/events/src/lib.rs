@@ -1,4 +1,5 @@
-//! Events: changes of objects, sent to webhooks as AWS sends them to queues.
+//! Sends events about changed objects to webhooks. The messages have the format that AWS S3 uses for notifications to
+//! queues.
 //!
 //! ```text
 //!   the log of a partition here ─▶ delivery (one for each rule; the leader runs it) ─▶ webhook ─▶ HTTP POST

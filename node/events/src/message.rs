@@ -1,6 +1,7 @@
-//! The body of a request: records in AWS's form, version 2.1.
+//! Builds the body of a webhook request: event records in the format of AWS S3, version 2.1.
 //!
-//! The log does not record the sender of a request or its address, so those fields have fixed values.
+//! The replication log does not record the user, the IP address or the request id of a write, so those fields have a
+//! fixed value.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/notification-content-structure.html>
 
@@ -56,7 +57,7 @@ fn sequencer(event: &ObjectEvent) -> String {
     event.stamp.to_bytes().iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// Encodes a key like a form value, but keeps slashes.
+/// Encodes an object key like a value of an HTML form, but keeps slashes.
 fn key_text(key: &str) -> String {
     form_urlencoded::byte_serialize(key.as_bytes()).collect::<String>().replace("%2F", "/")
 }

@@ -16,7 +16,7 @@ pub struct RuleReport {
     pub webhook: String,
     /// Events that the webhook has not accepted yet.
     pub waiting: u64,
-    /// The backlog is longer than `waiting`, because counting stopped at a limit.
+    /// True if counting stopped at a limit, so that the real backlog is longer than `waiting`.
     pub is_longer: bool,
     /// The time of the oldest pending event.
     pub oldest_unix_ms: Option<u64>,

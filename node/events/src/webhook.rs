@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent requests from one node to one webhook.
 const REQUESTS_MAX: usize = 16;
-/// The longest response that is read, in bytes; its content has no meaning.
+/// The maximum number of bytes that are read from a response body. The content is ignored.
 const RESPONSE_SIZE_MAX: usize = 64 << 10;
 /// The CA certificates that the system trusts (Debian and most others).
 const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";

@@ -26,12 +26,13 @@ use crate::delivery::{Delivery, DeliveryError};
 use crate::report::{Figures, RuleReport, WebhookFigures};
 use crate::webhook::{Webhook, WebhookConfig, WebhookError};
 
-/// How often partitions with rules are checked for new entries: the longest delay that this adds to an event.
+/// How often partitions with rules are checked for new log entries. This polling delays an event by at most one
+/// interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often leaders and rules are checked.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two reads of all rules is this multiple of the duration of the last read, but at most
-/// `RULES_PAUSE_MAX`.
+/// After reading all rules, the worker waits this many times as long as the read took before it reads them again. The
+/// wait is limited to `RULES_PAUSE_MAX`.
 const RULES_PAUSE_FACTOR: u32 = 20;
 const RULES_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// After this time the rules are read even if the catalog's logs have no new entries, because repairs change rows
@@ -39,7 +40,7 @@ const RULES_PAUSE_MAX: Duration = Duration::from_secs(30);
 const RULES_AGE_MAX: Duration = Duration::from_secs(60);
 /// An event that has waited this long is reported as a problem, even if this node does not know the cause.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Partitions that a report reads at once.
+/// The maximum number of partitions that a report reads concurrently.
 const READS_MAX: usize = 16;
 
 /// The node settings that event delivery needs.
@@ -48,11 +49,11 @@ pub struct EventsConfig {
     /// The name of the datacenter.
     pub region: String,
     pub webhooks: Vec<WebhookConfig>,
-    /// Whether every node of this datacenter supports the progress rows.
+    /// Whether every node of this datacenter supports the rows that store the progress of deliveries.
     pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
-/// The events of a node; clones share them.
+/// The handle for event delivery on this node. Clones share the same state.
 #[derive(Clone)]
 pub struct Events {
     inner: Arc<Inner>,
@@ -108,7 +109,7 @@ impl Events {
         Ok(Self { inner: Arc::new(Inner { config, meta, webhooks, figures }) })
     }
 
-    /// Delivers events until it is dropped.
+    /// Delivers events until this future is dropped.
     pub async fn run(self) {
         let (rules, led, now) = (Rules::new(), BTreeMap::new(), Instant::now());
         Worker { inner: self.inner, rules, catalog: None, rules_read: now, rules_due: now, led }.run().await;
@@ -199,7 +200,7 @@ impl Events {
     }
 }
 
-/// The rules of all buckets, as the catalog's leader has them.
+/// Reads the rules of all buckets from the catalog's leader.
 async fn read_rules(meta: &Meta) -> Result<Rules, EventsError> {
     let view = meta.read(PartitionId::CATALOG).await?;
     let reading = tokio::task::spawn_blocking(move || {
@@ -271,8 +272,8 @@ impl Worker {
 
     async fn round(&mut self) {
         let meta = &self.inner.meta;
-        // Find the led partitions before reading the rules. A previous leader may have stored progress for a new rule;
-        // with an older list of rules, `forget` would delete that progress.
+        // Determine which partitions this node leads before reading the rules. A previous leader may have stored
+        // progress for a new rule; with an older list of rules, `forget` would delete that progress.
         let serving: BTreeSet<PartitionId> =
             meta.partitions().filter(|one| !one.is_catalog() && meta.serving(*one)).collect();
         let left: Vec<PartitionId> = self.led.keys().filter(|one| !serving.contains(one)).copied().collect();
@@ -372,7 +373,8 @@ impl Drop for Worker {
     }
 }
 
-/// Aborts deliveries and waits until they have ended, so that none of their requests follows a successor's request.
+/// Aborts deliveries and waits until they have ended, so that an old delivery can't send a request after its
+/// replacement has started.
 async fn end(started: Vec<Started>) {
     started.iter().for_each(|started| started.task.abort());
     for Started { task, .. } in started {

@@ -14,8 +14,8 @@
 //! stored therefore keep their attributes (ADR 0207). Other metadata of the object is kept. An object without these
 //! attributes has the defaults of the mount.
 //!
-//! Invariants: `of` accepts any metadata, because other clients write metadata too; `of` reads back everything that
-//! `metadata` writes.
+//! Invariants: `FileAttributes::of` accepts any metadata, because other clients write metadata too. It restores every
+//! attribute that `FileAttributes::metadata` has encoded.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -73,7 +73,7 @@ impl FileKind {
 pub struct Owner {
     pub uid: u32,
     pub gid: u32,
-    /// Permissions that files and directories do not get.
+    /// The permission bits that are cleared from the default mode of files and directories.
     pub umask: u32,
 }
 
@@ -88,12 +88,12 @@ pub struct FileAttributes {
     pub modified_ns: i128,
     /// When content or attributes changed.
     pub changed_ns: i128,
-    /// `None`: never set by a program, and shown as `modified_ns`.
+    /// The access time. `None` if no program has set it; `modified_ns` is then shown instead.
     pub accessed_ns: Option<i128>,
     /// The device number; 0 for other files.
     pub device: u32,
     pub extended: BTreeMap<String, Vec<u8>>,
-    /// Metadata that means nothing to file systems.
+    /// The object's other user metadata, which is preserved unchanged.
     pub other: Vec<(String, String)>,
 }
 
@@ -116,7 +116,7 @@ impl FileAttributes {
         }
     }
 
-    /// The attributes of an object with this metadata. `is_directory`: its key ends with a slash.
+    /// The attributes of an object with this metadata. `is_directory` is true if the object's key ends with a slash.
     pub fn of(metadata: &[(String, String)], is_directory: bool, owner: Owner, stored_ns: i128) -> Self {
         let value = |name: &str| metadata.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
         let number = |name| value(name).and_then(|text| text.parse::<u32>().ok());
@@ -195,7 +195,7 @@ fn extended_of(text: &str) -> Option<BTreeMap<String, Vec<u8>>> {
     values.into_iter().map(|(name, value)| Some((name, STANDARD.decode(value).ok()?))).collect()
 }
 
-/// A time as seconds with the decimals that it needs.
+/// Formats a time as decimal seconds, without trailing zeros in the fraction.
 fn seconds(ns: i128) -> String {
     let (whole, rest) = (ns.div_euclid(NS_PER_S), ns.rem_euclid(NS_PER_S));
     let mut text = whole.to_string();

@@ -1,7 +1,7 @@
-//! The budget for bytes that were written to files and are not stored yet: one for all open files of a process.
+//! Limits the bytes that were written to files but are not uploaded yet. All open files of a process share one budget.
 //!
 //! Without it, a mount whose uploads fail fills the memory or the disk of its machine. Writers wait instead
-//! (`write-budget-holds`, docs/rules.md). This is the pure state machine; `write_buffer` lets writers wait.
+//! (`write-budget-holds`, docs/rules.md). This module is the pure state machine; `write_buffer` implements the waiting.
 //!
 //! Invariants:
 //! - the sum of all grants is at most the limit, unless there is only one grant, which may be larger;
@@ -135,7 +135,7 @@ mod tests {
     }
 
     proptest! {
-        /// Any order of requests and releases, also of ids that were released before.
+        /// Runs requests and releases in random order, including repeated releases of the same id.
         #[test]
         fn the_budget_holds_and_is_whole_at_the_end(
             limit in 1u64..40,

@@ -1,15 +1,16 @@
-//! S3 requests, signed with the keys of one user.
+//! An S3 client that signs its requests with the credentials of one user.
 //!
 //! A request that fails because an endpoint does not respond is repeated, at another endpoint if the transport has one,
 //! until `retry_for` has passed. Every request of this client may be repeated.
 //!
-//! Three headers enable features of this store that S3 does not have. Other stores ignore them (ADR 0208):
+//! Four headers enable features of Meridian that S3 does not have. Other stores ignore them (ADR 0208):
 //!
 //! ```text
 //! x-meridian-move: true       CopyObject also removes the source, without moving bytes if it can. The result then
 //!                             has the element `Moved`
 //! x-meridian-in-place: true   CopyObject of an object onto itself only replaces its user metadata
 //! x-meridian-metadata: true   ListObjectsV2 also returns the POSIX attributes of each object
+//! x-meridian-usage: true      HeadBucket also returns the used bytes and the quota of the bucket
 //! ```
 
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use crate::text::{element, elements, escaped, form_decoded, percent_decoded, per
 const METADATA_PREFIX: &str = "x-amz-meta-";
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
-/// Keys of one page of a listing.
+/// The maximum number of keys in one page of a listing.
 const PAGE_KEYS: usize = 1000;
 
 /// The transport to an S3 gateway.
@@ -41,8 +42,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a signed request to its URI.
     ///
     /// # Errors
-    /// The reason when the endpoint did not respond within the deadline of the transport. The next `endpoint` may be
-    /// another one.
+    /// A message if the endpoint did not respond within the transport's timeout. The next call of `endpoint` may then
+    /// return a different endpoint.
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>>;
 }
 
@@ -64,7 +65,7 @@ pub struct ObjectHead {
     pub etag: String,
     /// Bytes.
     pub size: u64,
-    /// Nanoseconds since 1970; whole seconds.
+    /// When the object was stored, in nanoseconds since 1970. The precision is one second.
     pub stored_ns: i128,
     pub metadata: Vec<(String, String)>,
 }
@@ -73,7 +74,7 @@ pub struct ObjectHead {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Page {
     pub objects: Vec<(String, ObjectHead)>,
-    /// Each ends with the delimiter.
+    /// The common prefixes, that is, the subdirectories. Each ends with the delimiter.
     pub prefixes: Vec<String>,
     /// Where the next page begins.
     pub next: Option<String>,
@@ -143,7 +144,8 @@ impl Client {
         Ok((head_of(response.headers()).etag, response.into_body()))
     }
 
-    /// Stores an object and returns its ETag. `condition`: a header such as `("if-none-match", "*")`.
+    /// Stores an object and returns its ETag. `condition` is an optional precondition header, such as
+    /// `("if-none-match", "*")`.
     ///
     /// # Errors
     /// `Changed` when the condition does not hold.
@@ -162,7 +164,7 @@ impl Client {
         match stored {
             Ok(response) => Ok(head_of(response.headers()).etag),
             // Check whether an earlier attempt stored the object and its response was lost. The metadata of a file
-            // contains its time, so another client's object can't be mistaken for this one.
+            // contains its modification time, so another client's object can't be mistaken for this one.
             Err(FileError::Changed) if is_repeated && !metadata.is_empty() => {
                 let head = self.head(bucket, key).await?;
                 let is_same = head.size == size && metadata.iter().all(|pair| head.metadata.contains(pair));
@@ -265,7 +267,7 @@ impl Client {
         self.call(Method::HEAD, &format!("/{bucket}"), &[], Bytes::new()).await.map(drop)
     }
 
-    /// The bytes that a bucket stores and may store, if the store reports them.
+    /// Returns the used bytes and the quota of a bucket. Each is `None` if the store does not report it.
     ///
     /// # Errors
     /// `NotFound`, `Denied`.
@@ -297,7 +299,7 @@ impl Client {
             .ok_or_else(|| FileError::Failed("the store returned no upload id".to_owned()))
     }
 
-    /// `number` begins with 1.
+    /// Uploads one part. Part numbers start at 1.
     pub(crate) async fn upload_part(
         &self,
         (bucket, key): (&str, &str),

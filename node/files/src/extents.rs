@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Ranges by their start; they neither overlap nor touch.
+/// Maps the start offset of each range to its end offset. The ranges neither overlap nor touch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Extents(BTreeMap<u64, u64>);
 
@@ -27,7 +27,7 @@ impl Extents {
         range.is_empty() || self.0.range(..=range.start).next_back().is_some_and(|(_, end)| *end >= range.end)
     }
 
-    /// The parts of `range` that are not in the set, in their order.
+    /// The subranges of `range` that are not in the set, in ascending order.
     pub fn gaps(&self, range: Range<u64>) -> Vec<Range<u64>> {
         let (mut gaps, mut at) = (Vec::new(), range.start);
         for covered in self.within(range.clone()) {
@@ -42,7 +42,7 @@ impl Extents {
         gaps
     }
 
-    /// The parts of `range` that are in the set, in their order.
+    /// The subranges of `range` that are in the set, in ascending order.
     pub fn within(&self, range: Range<u64>) -> Vec<Range<u64>> {
         let first = self.0.range(..=range.start).next_back();
         let others = self.0.range(range.start.saturating_add(1)..range.end.max(range.start.saturating_add(1)));

@@ -1,7 +1,7 @@
 //! The file layer: objects of a bucket as files in directories, with POSIX attributes, random writes and locks. The
 //! mount and WebDAV use it.
 //!
-//! It sends S3 requests that are signed with the keys of the user (`client`). So policies, quotas, encryption and a
+//! It sends S3 requests that are signed with the user's credentials (`client`). So policies, quotas, encryption and a
 //! bucket's home datacenter apply as for any other S3 client. A file is the same object that S3 clients see (ADR 0206).
 //! Requests reach the S3 gateway through a `Transport`: HTTP from a mount, or an in-memory connection inside a node.
 //!

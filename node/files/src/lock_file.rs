@@ -1,4 +1,5 @@
-//! Locks between the mounts of a datacenter: one small object for each locked file, changed with conditional writes.
+//! File locks between the mounts of a datacenter. The locks of each file are stored in one small object, which is
+//! changed with conditional writes.
 //!
 //! Conditional writes are linearizable within a datacenter, so a lock is exclusive there. Mounts in other datacenters
 //! see it only after replication, too late to exclude them (docs/consistency.md).
@@ -25,7 +26,7 @@ use crate::tree::RESERVED;
 /// How many writes of one lock may fail because of concurrent writes by other mounts.
 const ATTEMPTS_MAX: u32 = 100;
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS / 3);
-/// Files whose locks are renewed at the same time.
+/// The maximum number of files whose locks are renewed concurrently.
 const RENEWALS_MAX: usize = 32;
 /// The number of mutexes in `Inner::turns`. Files whose keys hash to the same mutex wait for each other.
 const TURNS: usize = 64;
@@ -41,7 +42,8 @@ struct Inner {
     mount: String,
     /// Files in which this mount has locks.
     files: Mutex<BTreeSet<String>>,
-    /// Held while the locks of a file are changed. Otherwise `files` could reflect an older change than the store does.
+    /// Held while the locks of a file are changed. Otherwise two concurrent changes could update `files` in a different
+    /// order than the store.
     turns: [tokio::sync::Mutex<()>; TURNS],
 }
 
@@ -53,7 +55,7 @@ impl Locks {
         Self(Arc::new(Inner { client, bucket, mount: hex::encode(mount), files: Mutex::default(), turns }))
     }
 
-    /// A lock of another owner that would prevent this one.
+    /// Returns a lock of another owner that conflicts with the requested lock, if there is one.
     ///
     /// # Errors
     /// The errors of S3 requests.
@@ -204,7 +206,8 @@ impl Locks {
     }
 }
 
-/// The object with the locks of a file. The name of a file may be as long as that of any object, so it is hashed.
+/// The key of the object that stores the locks of a file. The file's key is hashed, because it may already have the
+/// maximum length, which leaves no room for a prefix.
 fn lock_key(key: &str) -> String {
     format!("{RESERVED}locks/{}", hex::encode(Sha256::digest(key.as_bytes())))
 }

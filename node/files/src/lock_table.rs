@@ -3,7 +3,7 @@
 //! Each lock expires unless its mount renews it, so the locks of a failed machine expire after `LEASE_MS`. Times come
 //! from the store's clock, so that the clocks of the machines do not matter.
 //!
-//! Invariants: no two owners have locks on the same byte unless both are shared; an owner has one kind of lock on each
+//! Invariants: two owners can lock the same byte only if both locks are shared; an owner has one kind of lock on each
 //! byte.
 
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ pub struct HeldLock {
     pub kind: LockKind,
     /// The process that acquired the lock. The id is valid only on its own machine.
     pub process: u32,
-    /// Milliseconds since 1970.
+    /// When the lock expires, in milliseconds since 1970.
     pub until_unix_ms: u64,
 }
 

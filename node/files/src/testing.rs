@@ -1,4 +1,4 @@
-//! A store in memory that understands the S3 requests of this crate, and refuses them on demand.
+//! An in-memory store for tests. It serves the S3 requests of this crate, and a test can make it refuse writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,9 +44,9 @@ pub(crate) struct Store {
     numbers: AtomicU64,
     /// The ranges that were read, in the order of their requests.
     pub reads: Mutex<Vec<std::ops::Range<usize>>>,
-    /// Refuses every request that stores bytes, like a temporarily unavailable store.
+    /// If set, every PUT and POST fails with 503, as if the store were temporarily unavailable.
     pub is_full: AtomicBool,
-    /// Refuses every request that stores bytes with a permanent quota error.
+    /// If set, every PUT and POST fails with `QuotaExceeded`, which is a permanent error.
     pub has_quota: AtomicBool,
 }
 

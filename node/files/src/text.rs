@@ -20,7 +20,8 @@ pub fn percent_encoded(text: &str, kept: &str) -> String {
     encoded
 }
 
-/// Decodes a text in which a space may be a `+`, as in the listings of S3; `None` if it is not UTF-8.
+/// Decodes percent-encoded text in which `+` stands for a space, as in S3 listings. Returns `None` if the encoding is
+/// invalid or the result is not UTF-8.
 pub(crate) fn form_decoded(text: &str) -> Option<String> {
     percent_decoded(&text.replace('+', " "))
 }

@@ -1,11 +1,12 @@
 //! Presents the keys of a bucket as a directory tree.
 //!
-//! A directory exists while a key begins with its path. It can also exist as an empty object whose key ends with a
-//! slash; that object holds its attributes. A key that is also the prefix of other keys is shown only as the directory.
+//! A directory exists as long as any key begins with its path and a slash. A directory can also have a marker object:
+//! an empty object whose key ends with a slash, and which holds the directory's attributes. If both `a` and `a/b` are
+//! keys, `a` is shown only as a directory.
 //!
-//! Renaming a file changes its key without moving bytes. A directory is renamed key by key, so during the rename
-//! readers see some files in the old directory and some in the new one. A record of the rename exists until it
-//! completes, so that repeating an interrupted rename continues it.
+//! Renaming a file changes its key. In the datacenter that wrote the file, no bytes are copied. A directory is renamed
+//! key by key, so during the rename readers see some files in the old directory and some in the new one. A record of
+//! the rename exists until it completes, so that repeating an interrupted rename continues it.
 //!
 //! Invariants: paths map to keys without escaping; keys below `.meridian/` belong to this layer and are not shown.
 
@@ -21,9 +22,9 @@ use crate::attributes::{FileAttributes, FileKind, Owner};
 use crate::client::{Client, ObjectHead, Page};
 use crate::error::FileError;
 
-/// The prefix of internal keys, such as those of locks and of files that were deleted while they were open.
+/// The prefix of internal keys, which store, for example, locks and files that were deleted while they were open.
 pub(crate) const RESERVED: &str = ".meridian/";
-/// The most concurrent requests of one directory operation.
+/// The maximum number of concurrent requests of one directory operation.
 const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 const PAGE_KEYS: usize = 1000;
 
@@ -57,7 +58,7 @@ pub struct Entry {
 }
 
 impl FileTree {
-    /// `root`: a prefix of keys, with or without slashes at its ends.
+    /// `root` is the key prefix at which the tree begins. Leading and trailing slashes are ignored.
     pub fn new(client: Client, bucket: &str, root: &str, owner: Owner) -> Self {
         let root = root.trim_matches('/');
         let root = if root.is_empty() { String::new() } else { format!("{root}/") };
@@ -81,7 +82,7 @@ impl FileTree {
         self.owner
     }
 
-    /// The key of a file. `path` has no slash at its ends; it is empty for the root.
+    /// The key of a file. `path` has no leading or trailing slash, and is empty for the root.
     ///
     /// # Errors
     /// `BadName`, `LongName`.
@@ -179,7 +180,7 @@ impl FileTree {
         }
     }
 
-    /// Creates a file with content, such as the target of a link.
+    /// Creates a file with the given content, and returns its ETag. For a symbolic link, the content is its target.
     ///
     /// # Errors
     /// `Exists`.
@@ -244,7 +245,8 @@ impl FileTree {
             return self.rename_directory(from, (&old, &new)).await;
         }
         match self.client.rename(&self.bucket, &old, &new, is_new).await {
-            // An earlier attempt may have succeeded and lost its response. The target then has the source's ETag.
+            // An earlier attempt may have succeeded although its response was lost. The target then has the source's
+            // ETag.
             Err(FileError::NotFound) if self.find(to).await.is_ok_and(|found| found.etag == source.etag) => Ok(()),
             renamed => renamed,
         }
@@ -270,7 +272,7 @@ impl FileTree {
         self.client.delete(&self.bucket, &record).await
     }
 
-    /// Whether this rename of a directory was interrupted.
+    /// Whether a rename of the directory `from` to `to` has begun and not completed.
     pub async fn has_begun(&self, from: &str, to: &str) -> Result<bool, FileError> {
         match self.client.head(&self.bucket, &rename_record(&self.key(from)?, &self.key(to)?)).await {
             Ok(_) => Ok(true),

@@ -2,16 +2,16 @@
 //! lets two parsers disagree about where a request ends:
 //! - a bare line feed or a folded header;
 //! - two lengths, or a length together with an encoding;
-//! - a length or an encoding that is not in its plainest form.
+//! - a length that is not a plain decimal number, or an encoding other than `chunked`.
 //!
 //! It also detects request heads (request line and headers) that are too long.
 //!
 //! hyper tolerates some of these; RFC 9112 §2.2, §5.2 and §6.3 allow refusing all of them. This crate only observes:
 //! it parses nothing of a request but its framing, and leaves everything else to hyper.
 //!
-//! Invariants: memory is fixed; bytes of bodies are counted, not inspected; HTTP/1.1 is followed to the end of the
-//! connection, and framing that can't be followed is refused. HTTP/2, which can start only with the first line of a
-//! connection, has no such framing and passes through.
+//! Invariants: memory use is constant; body bytes are counted, not inspected; every HTTP/1.1 request of a connection is
+//! checked, and a request whose end can't be determined is refused. HTTP/2, which can start only with the first line of
+//! a connection, has no such framing and passes through.
 
 /// Only this many bytes of a line are kept. A `Content-Length` or `Transfer-Encoding` line can be longer only if it is
 /// padded, and is then refused.
@@ -19,7 +19,7 @@ const LINE_KEPT_MAX: usize = 128;
 /// The maximum size of the request line and headers together. Signed headers take up to 8 KiB, and an object key and a
 /// presigned query take a few KiB more.
 pub const HEAD_SIZE_MAX: usize = 32 << 10;
-/// The most digits of a length in bytes: those of `u64::MAX`.
+/// The maximum number of digits in a `Content-Length`. `u64::MAX` has this many.
 const LENGTH_DIGITS_MAX: usize = 20;
 /// The request line of the HTTP/2 preface.
 const PREFACE_LINE: &[u8] = b"PRI * HTTP/2.0";
@@ -54,19 +54,19 @@ enum State {
     Http2,
 }
 
-/// The position of one connection's inbound bytes in HTTP's framing.
+/// The parser state of one connection: which part of a request the next inbound byte belongs to.
 #[derive(Debug)]
 pub struct Framing {
     state: State,
     line: Vec<u8>,
-    /// The last byte received of the incomplete line; `None` at the start of a line.
+    /// The last byte of the incomplete line so far; `None` at the start of a line.
     last_byte: Option<u8>,
     length: Option<u64>,
     encoded: bool,
     heads: u64,
     /// Bytes of the incomplete head.
     head_size: usize,
-    /// Whether a line has ended: the HTTP/2 preface is only valid as a connection's first line.
+    /// Whether the connection's first line has ended. The HTTP/2 preface is valid only as the first line.
     began: bool,
 }
 
@@ -105,7 +105,8 @@ impl Framing {
     /// A marked byte is never read as text.
     ///
     /// # Errors
-    /// The violation, and the offset in `bytes` of the line feed that ends the offending line.
+    /// An offset in `bytes`, and the violation. The offset is that of the line feed that ends the offending line. For
+    /// `HeadTooLong`, it is where the offending line begins in `bytes`.
     pub fn feed(&mut self, bytes: &mut [u8]) -> Result<(), (usize, Violation)> {
         let mut at = 0;
         while at < bytes.len() {
@@ -171,7 +172,8 @@ impl Framing {
         Ok(())
     }
 
-    /// Processes a complete line without its line feed, or the start of a long one.
+    /// Processes a line that has ended. `line` excludes the line feed, and may be only the first `LINE_KEPT_MAX` bytes
+    /// of a long line.
     fn line_ended(&mut self, line: &[u8], last_byte: Option<u8>) -> Result<(), Violation> {
         if last_byte != Some(b'\r') {
             return Err(Violation::BareLineFeed);
@@ -244,8 +246,8 @@ fn plain_length(value: &[u8]) -> Option<u64> {
     if is_plain { std::str::from_utf8(digits).ok()?.parse().ok() } else { None }
 }
 
-/// A control character that is invalid in headers; NUL, CR and tab are left to hyper. Written without a branch, so that
-/// the compiler can process sixteen bytes at once.
+/// Whether `byte` is a control character that is invalid in headers. NUL, CR and tab are left to hyper. The function
+/// has no branches, so that the compiler can process sixteen bytes at once.
 fn is_unreadable(byte: u8) -> bool {
     let is_control = (byte < 0x20) | (byte == 0x7f);
     is_control & (byte != 0) & (byte != b'\t') & (byte != b'\n') & (byte != b'\r')

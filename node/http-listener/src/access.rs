@@ -1,11 +1,11 @@
-//! The access log: one line of JSON for each request at the client ports, written by its own thread.
+//! The access log: one line of JSON for each request at the client ports, written by a dedicated thread.
 //!
 //! Invariants: a request never waits for the log. If the queue is full, the record is dropped and counted. Secrets in a
 //! query are not written (`redacted`), and the only header that is written is the user agent. A line is at most a few
 //! KiB long.
 //!
-//! If the file was renamed or removed, a new one is created within `LOOK_INTERVAL`, and at once at SIGHUP, so that logs
-//! can be rotated.
+//! The log can be rotated. If the file was renamed or removed, a new one is created within `LOOK_INTERVAL`, or
+//! immediately on SIGHUP.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The most records that wait for the writer.
+/// The maximum number of records that wait for the writer.
 const QUEUE_MAX: usize = 8192;
-/// How often the path is checked for a renamed or removed file, and the longest that a line waits to be written.
+/// How often the path is checked for a renamed or removed file, and how often buffered lines are flushed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest path, query, key or user agent that is written, in bytes.
 const TEXT_LENGTH_MAX: usize = 2048;
@@ -34,7 +34,7 @@ const SECRET_NAMES: [&str; 9] =
     ["signature", "token", "credential", "secret", "customer-key", "password", "authorization", "jwt", "accesskeyid"];
 const NO_SECRETS: [&str; 2] = ["continuation-token", "nextcontinuationtoken"];
 
-/// One request. The field names are an interface.
+/// The log line of one request. The field names are a public interface.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct AccessRecord {
     /// When the line was written: RFC 3339, UTC.
@@ -92,7 +92,7 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Appends to a file, which is created if it does not exist, readable only by its owner.
+    /// Opens the log file for appending. If the file does not exist, it is created so that only its owner can read it.
     ///
     /// # Errors
     /// The file can't be opened, or the thread can't be started.
@@ -204,7 +204,7 @@ impl Writer {
     }
 }
 
-/// The record as it is written: with its time, truncated and without secrets.
+/// Prepares a record for writing: sets its time, redacts secrets and truncates long fields.
 #[allow(clippy::disallowed_methods, reason = "the time of a log line decides nothing")]
 fn fit(mut record: AccessRecord) -> AccessRecord {
     record.time = jiff::Timestamp::now().to_string();

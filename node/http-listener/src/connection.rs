@@ -7,7 +7,8 @@ use crate::linger::UnreadBody;
 
 use crate::places::Place;
 
-/// Part of each request's extensions. The default value is for requests that did not arrive through a client port.
+/// Each request carries this value in its extensions. The default value is for requests that did not arrive through a
+/// client port.
 #[derive(Debug, Clone, Default)]
 pub struct Connection {
     /// Set when a response leaves its request's body unread.

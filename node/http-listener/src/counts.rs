@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct ListenerCounts {
     /// Connections open now, handshakes in progress included.
     pub connections: AtomicU64,
-    /// Connections above the limit.
+    /// Connections that were refused because the limit was reached.
     pub connections_refused: AtomicU64,
     /// Unauthenticated connections that were closed at the limit to make room for newer ones.
     pub connections_evicted: AtomicU64,
@@ -16,7 +16,7 @@ pub struct ListenerCounts {
     pub handshakes_failed: AtomicU64,
     /// Handshakes that exceeded their deadline.
     pub handshakes_late: AtomicU64,
-    /// Handshakes above the limit of handshakes in progress.
+    /// Handshakes that were aborted because too many were in progress.
     pub handshakes_refused: AtomicU64,
 }
 
@@ -24,7 +24,7 @@ pub struct ListenerCounts {
 #[derive(Debug, Default)]
 pub struct TlsCounts {
     pub reloaded: AtomicU64,
-    /// Files that could not be used: the previous certificate stays in use.
+    /// Reloads that failed because a file could not be used. The previous certificate then stays in use.
     pub reload_failed: AtomicU64,
 }
 

@@ -1,9 +1,9 @@
-//! Guards a connection's byte stream. Framing that two parsers could read differently gets a 400 response and the
-//! connection is closed. A connection whose first request never arrives, or whose client does not read its response, is
-//! closed.
+//! Guards a connection's byte stream. If two parsers could disagree about where a request ends (a framing violation),
+//! the request gets a 400 response and the connection is closed. A connection is also closed if its first request never
+//! arrives, or if its client does not read the response.
 //!
-//! hyper sends the 400: at a violation the guard passes it a line that no parser accepts, instead of the client's
-//! bytes, and then the end of the stream.
+//! The 400 response comes from hyper. After a violation, the guard replaces the client's bytes with a line that no
+//! parser accepts, and then reports the end of the stream.
 //!
 //! Invariants: after a violation, no further byte of the client reaches hyper.
 
@@ -29,8 +29,8 @@ pub(crate) struct HeadGuard<S> {
     framing: Framing,
     /// The part of `POISON` that hyper has not read yet; `None` until there is a violation.
     poison: Option<&'static [u8]>,
-    /// Runs until the first request's head is complete. hyper's own timer covers the later ones, but not the time in
-    /// which it distinguishes HTTP/1 from HTTP/2.
+    /// The timeout for the head of the first request. hyper's own timer covers later requests, but does not run while
+    /// hyper detects whether the connection uses HTTP/1 or HTTP/2.
     first_head: Option<Pin<Box<Sleep>>>,
     write_stall: Stall,
     /// The connection's slot (see `places`). The bytes of an incomplete request head are charged to it.

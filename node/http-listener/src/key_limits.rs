@@ -1,9 +1,9 @@
-//! Limits on authenticated requests that run at once: per access key, so that one busy client leaves capacity for the
-//! others, and in total, with a reserve for administrators.
+//! Limits the number of concurrent authenticated requests. A limit per access key ensures that one busy client leaves
+//! capacity for the others. There is also a total limit, part of which is reserved for administrators.
 //!
-//! Invariants: a key without a running request has no entry, so the table is never longer than the number of running
-//! requests; a request slot is released exactly once, when its permit is dropped. Slots are taken after the signature
-//! was verified, so no client can use up another client's slots.
+//! Invariants: an access key without a running request has no entry, so the table is never longer than the number of
+//! running requests; a request slot is released exactly once, when its permit is dropped. Slots are taken after the
+//! signature was verified, so no client can use up another client's slots.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// The most authenticated requests at both client ports together. A request counts from the verification of its
-/// signature to the end of the response's body. One HTTP/2 connection can carry many requests.
+/// The maximum number of authenticated requests at both client ports together. A request counts from the verification
+/// of its signature to the end of the response's body. One HTTP/2 connection can carry many requests.
 pub const REQUESTS_MAX: usize = 16_384;
 /// One in this many request slots is reserved for administrators.
 const RESERVED_PART: usize = 64;
@@ -20,7 +20,7 @@ const RESERVED_PART: usize = 64;
 /// Counts running requests by access key.
 #[derive(Debug)]
 pub struct KeyLimits {
-    /// None: no limit.
+    /// The limit per access key; `None` means no limit.
     max: Option<usize>,
     all_max: usize,
     running: Mutex<AllRunning>,
@@ -34,7 +34,7 @@ struct AllRunning {
     keys: HashMap<Arc<str>, Running>,
 }
 
-/// The running requests of a key.
+/// The running requests of one access key.
 #[derive(Debug)]
 struct Running {
     access_key: Arc<str>,

@@ -5,8 +5,8 @@
 //! broken pipe. So the sending half is closed first, and the remaining input is read and discarded for a while (RFC
 //! 9112 §9.6).
 //!
-//! This module does not decide when to linger: the code that responds reports through `UnreadBody` that a body was left
-//! unread.
+//! This delayed close is called lingering. It happens only if the request handler has reported through `UnreadBody`
+//! that it left a body unread.
 //!
 //! Invariants: after `LINGER_TIME_MAX` or `LINGER_SIZE_MAX` bytes the connection ends, whatever the client does;
 //! nothing that is read is kept; a connection without an unread body ends at once.
@@ -24,7 +24,7 @@ use tokio::time::Sleep;
 
 /// How long a connection is kept for a client that continues to send or does not close.
 pub const LINGER_TIME_MAX: Duration = Duration::from_secs(10);
-/// The most bytes that are discarded: more than any client sends before it reads the response.
+/// The maximum number of bytes that are discarded. This is more than any client sends before it reads the response.
 pub const LINGER_SIZE_MAX: u64 = 64 << 20;
 /// The number of bytes read at once.
 const PIECE_SIZE: usize = 16 << 10;
@@ -36,7 +36,7 @@ const PIECES_PER_TURN: u32 = 16;
 pub struct UnreadBody(Arc<AtomicBool>);
 
 impl UnreadBody {
-    /// Records that the current response leaves a body unread: the connection ends with it.
+    /// Records that the current response leaves the request's body unread. The connection ends after this response.
     pub fn set(&self) {
         self.0.store(true, Ordering::Release);
     }
@@ -148,8 +148,8 @@ mod tests {
 
     use super::*;
 
-    /// A client that sends `size` bytes and then reads its response. Also returns how long the other side took to
-    /// close.
+    /// Runs a client that sends `size` bytes and then reads its response. Returns the response, and how long the server
+    /// took to close.
     async fn exchange(size: usize, unread_body: bool, closes: bool) -> (io::Result<Vec<u8>>, Duration) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -1,10 +1,10 @@
 //! The accept loop of a client port: limits, the TLS handshake, hyper (HTTP/1.1, and HTTP/2 by ALPN or with prior
 //! knowledge), and shutdown.
 //!
-//! Invariants: at most `connections_max` connections are open, and at most `handshakes_max` handshakes are past the
-//! client's hello. At either limit, the oldest unauthenticated one is closed to make room for a new one. A failure of
-//! one connection does not affect others. After the shutdown future resolves no connection is accepted, and no task is
-//! left when `serve` returns.
+//! Invariants: at most `connections_max` connections are open, and at most `handshakes_max` handshakes are in progress,
+//! counted from the client's hello. At either limit, the oldest unauthenticated connection or handshake is closed to
+//! make room for a new one. A failure of one connection does not affect others. After the shutdown future resolves no
+//! connection is accepted, and no task is left when `serve` returns.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -51,9 +51,10 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// One in this many connections is reserved for administrators.
 const RESERVED_PART: usize = 64;
-/// The most bytes of incomplete request heads, summed over all connections without an authenticated request.
+/// The maximum size of incomplete request heads in bytes, summed over all connections without an authenticated request.
 const HEADS_SIZE_MAX: usize = 16 << 20;
-/// Bytes of responses that the kernel buffers for a connection: without a limit it uses megabytes for each slow client.
+/// The limit on unsent response bytes that the kernel buffers for a connection. Without a limit, the kernel uses
+/// megabytes for each slow client.
 const UNSENT_BYTES: u32 = 128 << 10;
 /// Encrypted response bytes that rustls buffers in addition to `UNSENT_BYTES`: two TLS records.
 const TLS_UNSENT_BYTES: usize = 32 << 10;
@@ -61,22 +62,24 @@ const TLS_UNSENT_BYTES: usize = 32 << 10;
 /// Limits of one port. Anything above them is refused or closed.
 #[derive(Debug, Clone)]
 pub struct ListenerLimits {
-    /// Connections open at once. Above it the oldest one without an authenticated request is closed.
+    /// The maximum number of open connections. When another one arrives, the oldest connection without an authenticated
+    /// request is closed.
     pub connections_max: usize,
-    /// TLS handshakes in progress at once, counted from the client's hello. Above it the one that has waited longest
-    /// for its client is closed.
+    /// The maximum number of TLS handshakes in progress, counted from the client's hello. When another one begins, the
+    /// oldest handshake is aborted.
     pub handshakes_max: usize,
-    /// From a connection's start to the end of its handshake.
+    /// The time limit from the start of a connection to the end of its handshake.
     pub handshake_timeout: Duration,
-    /// From the first wait for a request to the end of its headers; also how long an idle connection is kept.
+    /// The time limit for receiving a request's headers, counted from when the server starts to wait for the request.
+    /// So it is also how long an idle connection is kept.
     pub header_timeout: Duration,
-    /// The longest time that a client may fail to read any byte of a response.
+    /// A connection is closed if its client reads no byte of a response for this long.
     pub write_stall_timeout: Duration,
-    /// The longest pause within a request's body; none where the gateway checks this itself.
+    /// The longest allowed pause within a request's body. `None` if the gateway enforces such a timeout itself.
     pub body_idle_timeout: Option<Duration>,
-    /// The most streams of one HTTP/2 connection.
+    /// The maximum number of concurrent streams of one HTTP/2 connection.
     pub streams_per_connection_max: u32,
-    /// The total size of names and values of one request's headers, in bytes.
+    /// The maximum total size of the header names and values of one request, in bytes.
     pub headers_size_max: usize,
     /// How long running requests may continue after shutdown was requested.
     pub shutdown_timeout: Duration,
@@ -106,7 +109,8 @@ pub struct Listener {
     pub limits: ListenerLimits,
     /// None: plain HTTP.
     pub tls: Option<Arc<ClientTls>>,
-    /// A complete response for a connection above the limit when all others are authenticated; sent only without TLS.
+    /// The complete HTTP response that a new connection gets if the limit is reached and all open connections are
+    /// authenticated. It is sent only on ports without TLS.
     pub refusal: &'static [u8],
     pub counts: Arc<ListenerCounts>,
     /// The access log, which gets one line per request.

@@ -4,7 +4,7 @@
 //!
 //! An honest client needs such a place for about a round trip. So when all places or all bytes are taken, the oldest
 //! place is evicted: no client can keep others out by holding places. Once a request on a connection is authenticated,
-//! the place is *kept*: it stays with the connection until that ends.
+//! the place is *kept*: it can no longer be evicted, and is released when the connection ends.
 //!
 //! Invariants: at most `max` places; a kept place is never evicted; only administrators can keep the last `reserved`
 //! places; the bytes of all places that are not kept stay within `bytes_max`.
@@ -17,10 +17,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// The most unauthenticated requests of both ports together.
+/// The maximum number of unauthenticated requests at both client ports together.
 const REQUESTS_MAX: usize = 1024;
-/// The most bytes buffered for the bodies of unauthenticated requests. This fits the largest document that an anonymous
-/// client may send (`xml_body_size_max`).
+/// The maximum number of bytes buffered for the bodies of unauthenticated requests. This is enough for the largest XML
+/// body that an anonymous client may send (`xml_body_size_max`).
 const REQUESTS_SIZE_MAX: usize = 8 << 20;
 /// The time limit for a body that must be read before its sender is authenticated.
 pub const UNAUTHENTICATED_BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -82,7 +82,7 @@ impl Places {
         Arc::new(Self { limits, taken: Mutex::default(), evicted: AtomicU64::new(0) })
     }
 
-    /// The places of requests, for both client ports of a node.
+    /// Creates the pool for unauthenticated requests, which both client ports of a node share.
     pub fn of_requests() -> Arc<Self> {
         Self::new(PlaceLimits { max: REQUESTS_MAX, bytes_max: REQUESTS_SIZE_MAX, reserved: 0 })
     }
@@ -161,7 +161,7 @@ impl Place {
         true
     }
 
-    /// Releases the place before it is dropped.
+    /// Releases the place now instead of when it is dropped. Has no effect on a kept place.
     pub fn leave(&self) {
         let mut taken = self.places.taken.lock();
         if let Some(open) = taken.open.remove(&self.number) {

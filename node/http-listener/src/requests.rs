@@ -1,5 +1,5 @@
-//! What is common to every request at a client port: its id, what the gateway notes about it, the count of its body's
-//! bytes, and its line in the access log once the response has been sent.
+//! Tracks every request at a client port. This module generates request ids, counts the bytes of bodies, and collects
+//! the gateway's information about the request. After the response has been sent, it adds a line to the access log.
 //!
 //! Invariants:
 //! - Each request has exactly one log line, even if the client disconnects before or during the response.
@@ -27,7 +27,7 @@ use crate::head_guard::Stall;
 use crate::listener::Listener;
 use crate::peer::Peer;
 
-/// Pieces of a response below this size may wait to be sent several at a time.
+/// After a response piece of at least this size, the next piece is produced only when that piece has been sent.
 const UNSENT_SIZE_MIN: usize = 16 << 10;
 
 /// Generates ids that are unique in this process and hard to predict.
@@ -180,7 +180,7 @@ impl Drop for Entry {
     }
 }
 
-/// A response's body; the request ends with it.
+/// The body of a response. The request is logged and its resources are released when this is dropped.
 pub(crate) struct ResponseBody<B> {
     body: B,
     length: Option<u64>,

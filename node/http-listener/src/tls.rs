@@ -1,13 +1,13 @@
 //! TLS for clients: certificates and keys from files, selected by the requested server name (SNI) and reloaded when
 //! they change.
 //!
-//! The files are checked every few seconds and at SIGHUP. New connections get the new certificate, open ones continue.
-//! A certificate and key that can't be used are ignored: for example, only one of the files was renewed, the key
-//! belongs to another certificate, or other users can read the key. The failure is logged and counted once, and the
-//! pair is checked again when a file changes.
+//! The files are checked every few seconds and at SIGHUP. New connections get the new certificate, and open connections
+//! are not affected. If any certificate or key can't be used, all previous certificates stay in use. This happens, for
+//! example, if only one of the files was renewed, the key belongs to another certificate, or other users can read the
+//! key. The failure is logged and counted once, and the files are loaded again when one of them changes, or at SIGHUP.
 //!
-//! Invariants: a handshake sees one certificate with its own key; a name that no certificate covers gets the first one;
-//! the files are read whole within `FILE_SIZE_MAX`.
+//! Invariants: a handshake always uses a certificate together with its matching key; if no certificate covers the
+//! requested name, the first certificate is used; a file larger than `FILE_SIZE_MAX` is refused.
 
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -31,7 +31,7 @@ use crate::counts::{TlsCounts, add_one};
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// The largest file that is read: a chain of certificates takes a few KiB.
 const FILE_SIZE_MAX: u64 = 1 << 20;
-/// The most identities (a certificate with its key) of one port.
+/// The maximum number of identities (a certificate with its key) of one port.
 const IDENTITIES_MAX: usize = 64;
 /// The HTTP versions offered, in order of preference (RFC 7301).
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -67,7 +67,7 @@ impl IdentityFiles {
     }
 }
 
-/// Identifies the content of a file without reading it.
+/// File metadata that shows whether a file has changed, without reading its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     modified: (i64, i64),
@@ -75,7 +75,7 @@ struct Stamp {
     inode: u64,
 }
 
-/// The current identity for clients.
+/// The certificates and keys that the server currently presents to clients.
 #[derive(Debug)]
 pub struct ClientTls {
     files: Vec<IdentityFiles>,
@@ -105,8 +105,8 @@ impl ClientTls {
         Arc::clone(&self.current.read())
     }
 
-    /// Reloads the files if they have changed since the last call, or if `anyway`. Returns whether the
-    /// reloaded files are in use.
+    /// Reloads the files if they have changed since the last call, or if `anyway` is set. Returns `true` if they were
+    /// reloaded successfully.
     pub fn look(&self, anyway: bool) -> bool {
         let mut seen = self.seen.lock();
         // Read the file metadata before the contents, so that the next check notices a write during the read.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 pub struct Bandwidth {
     /// 0: no limit.
     bytes_per_second: u64,
-    /// The time at which all bytes reserved so far have been transferred at this rate.
+    /// The time at which all bytes reserved so far will have been transferred at this rate.
     free_at: Mutex<Option<Instant>>,
 }
 

@@ -1,6 +1,6 @@
 //! Performs the steps of an import for one bucket: reads a version at the source, verifies it and stores it here.
 //!
-//! The source is the S3 store that the bucket is imported from.
+//! The source is the S3 store that the bucket is imported from. "Here" means this cluster.
 //!
 //! Invariants: bytes that do not match the source's checksum are never stored. A second request confirms that a version
 //! is gone before it is removed here, because the first response may have come from a broken source.
@@ -87,8 +87,8 @@ impl Copier {
     /// Imports one version of a key, or its current version, for a client that needs it now.
     ///
     /// # Errors
-    /// `BadDigest` for damaged bytes; `Unavailable` with the reason, also for a version that exists and can't be
-    /// imported.
+    /// `BadDigest` for damaged bytes; `Unavailable` with the reason for other failures, including a version that exists
+    /// but can't be imported.
     pub async fn bring(&self, key: &ObjectKey, version: Option<&str>) -> Result<(), ObjectError> {
         let unavailable = |reason: String| ObjectError::Unavailable { reason, retry_after_s: 2 };
         let source = self.source.versions_of(key.as_str()).await.map_err(|error| unavailable(error.to_string()))?;
@@ -236,8 +236,8 @@ impl Copier {
         }
     }
 
-    /// Writes the current object to the source. Without `is_newer`, it overwrites only an earlier version that this
-    /// import wrote back.
+    /// Writes the current object to the source. If `is_newer` is false, the object is written only if the source's
+    /// current object is an earlier version that this import wrote back.
     async fn write_back(&self, key: &ObjectKey, is_newer: bool) -> Result<Done, CopyError> {
         let request = GetRequest {
             bucket: self.bucket.name.clone(),
@@ -290,21 +290,21 @@ impl Copier {
         }
     }
 
-    /// The stamp of an object at the source, if this import has written it.
+    /// If this import wrote the source's object, returns the stamp of the local version that it was copied from.
     fn written_there<'h>(&self, key: &ObjectKey, head: &'h ObjectHead) -> Option<&'h str> {
         head.written_back.as_deref()?.strip_prefix(&*self.mark(key))
     }
 
     /// Identifies objects that this import wrote back: their `WRITTEN_BACK` metadata is this mark followed by a stamp.
-    /// The mark depends on the import and the key. So a copy under another key counts as a client's object, and so does
-    /// everything that an earlier import wrote back.
+    /// The mark depends on the import and the key. So if a client copies such an object to another key, the copy counts
+    /// as written by a client. Objects that an earlier import wrote back also count as written by a client.
     fn mark(&self, key: &ObjectKey) -> String {
         let mut hasher = Hasher::new(ChecksumAlgorithm::Md5);
         hasher.update(format!("{}\n{}\n{key}", self.import, self.bucket.name).as_bytes());
         hex::encode(hasher.finish())
     }
 
-    /// The versions of one key here.
+    /// The local versions of one key.
     async fn here_of(&self, key: &str) -> Result<Vec<HereVersion>, ObjectError> {
         let mut found = Vec::new();
         let request = self.all_versions(key, None, PAGE_OF_KEY);
@@ -394,7 +394,7 @@ pub fn part_sizes(sizes: &[u64]) -> Vec<PartSize> {
 }
 
 /// Wraps the final check of a body whose part sizes are only guessed, so that a mismatch marks the body as unverified
-/// instead of failing. The mismatch means that the guess was wrong, not the bytes.
+/// instead of failing. A mismatch is attributed to a wrong guess, not to damaged bytes.
 fn lenient(finish: BodyFinish, is_checked: Arc<AtomicBool>) -> BodyFinish {
     Box::new(move || match finish() {
         Err(ObjectError::BadDigest) => {
@@ -405,7 +405,7 @@ fn lenient(finish: BodyFinish, is_checked: Arc<AtomicBool>) -> BodyFinish {
     })
 }
 
-/// The headers that write an object with these attributes.
+/// The headers of a PUT that stores an object with these attributes at the source.
 fn headers_of(attributes: &Attributes, mark: String) -> Vec<(String, String)> {
     let header = |name: &str, value: &Option<String>| Some((name.to_owned(), value.clone()?));
     let mut headers: Vec<(String, String)> = [

@@ -3,8 +3,8 @@
 //! Every node of every datacenter has one `Imports`. It learns from the bucket rows which buckets are imported, and
 //! from which S3 store (the source).
 //!
-//! Invariants: a source that does not respond delays a read once, and is then not contacted for `DOWN_FOR`; objects
-//! that clients wrote here are never looked up at the source (import-yields).
+//! Invariants: after a request to a source has timed out, reads do not contact that source for `DOWN_FOR`; objects that
+//! clients wrote here are never looked up at the source (import-yields).
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -30,7 +30,7 @@ use crate::parts::{Certainty, parts_of};
 use crate::reconcile::{SourceVersion, slots};
 use crate::source::{Source, SourceError};
 
-/// The largest object that a read waits for. Larger ones are streamed from the source.
+/// A read of an object up to this size waits until the object is imported. Larger objects are streamed from the source.
 const WAIT_SIZE_MAX: u64 = 8 << 20;
 /// How long a read waits for the source if an older version exists here.
 const LOOK_WAIT: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ const LOOK_WAIT: Duration = Duration::from_secs(3);
 const BRING_WAIT: Duration = Duration::from_secs(5);
 /// How long a source is not contacted after it failed to respond.
 const DOWN_FOR: Duration = Duration::from_secs(5);
-/// The most objects that reads import at a time on this node.
+/// The maximum number of objects that this node imports at the same time because clients read them.
 const READS_IMPORTING_MAX: usize = 64;
 const RETRY_AFTER_S: u32 = 2;
 const OTHER_ORDER: &str =
@@ -63,7 +63,7 @@ pub struct Imports {
 }
 
 impl Imports {
-    /// Also registers itself with `objects`, so that reads through `objects` query the import sources.
+    /// Creates the value and registers it with `objects`, so that reads through `objects` query the import sources.
     pub fn new(objects: &Objects) -> Arc<Self> {
         let imports = Arc::new(Self {
             objects: objects.here_only(),
@@ -140,8 +140,8 @@ impl Linked {
     }
 }
 
-/// Whether the source's object differs from the imported one. The `Last-Modified` header has a resolution of one
-/// second.
+/// Whether the source's object differs from the imported one and is not older. Times are compared in whole seconds,
+/// because that is the resolution of the `Last-Modified` header.
 fn differs(here: &Here, head: &ObjectHead) -> bool {
     match here {
         Here::Written => false,
@@ -212,7 +212,8 @@ impl Imports {
                 None => Some(None),
                 Some(VersionName::Original(id)) => Some(Some(id.clone())),
                 Some(VersionName::Own(VersionId::Null)) => Some(source.null_id().await?.map(str::to_owned)),
-                // If the source's id of a version can't be kept, its id here derives from its slot.
+                // If Meridian can't use the source's id for a version, the local id is derived from the version's slot.
+                // Find the source's version that gets this local id.
                 Some(VersionName::Own(id)) => {
                     let versions = source.versions_of(key.as_str()).await?;
                     let mut slots = versions.iter().zip(slots(&versions, &[]));
@@ -239,7 +240,7 @@ impl Imports {
         Ok(head.map(|head| Found { id, head }))
     }
 
-    /// The head of an object at the source, if there is one that differs from what is here.
+    /// Sends HEAD to the source. Returns the response if the object exists there and differs from the local one.
     async fn head(
         &self,
         linked: &Linked,
@@ -341,7 +342,7 @@ impl OldStore for Imports {
         let Some(linked) = self.linked(bucket)? else { return Ok(None) };
         let fetch = async {
             let (source, mut page) = (&linked.source, VersionsThere::default());
-            // The older versions of the key at which the last page ended.
+            // The previous page may have ended within a key. Fetch the versions of that key again.
             if let (Some(after), Some(_)) = (&request.after_key, &request.after_version) {
                 page.keys.push((after.clone(), source.versions_of(after).await?));
             }

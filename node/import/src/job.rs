@@ -1,8 +1,9 @@
 //! The import of one bucket as a state machine. It makes passes over the source store, page by page. It ends when a
 //! pass finds nothing new after the cut-over, the moment when clients have stopped using the source.
 //!
-//! `step(now, event) → effects`, without clock and I/O; `worker` performs the effects and returns their results as
-//! events. The saved progress is all that a restart needs: the machine continues after the last finished key.
+//! `step` takes the time and an event, and returns effects. It reads no clock and does no I/O. `worker` performs the
+//! effects and returns their results as events. The saved progress is all that a restart needs: the machine continues
+//! after the last finished key.
 //!
 //! Invariants:
 //! - A page is finished only when all of its steps have ended. A restart skips a page only if its completion was saved.
@@ -21,16 +22,17 @@ const PAUSE_SHARE: u64 = 4;
 /// The pause after a failed page doubles from the minimum up to the maximum.
 const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 60_000;
-/// How often the machine checks its link while it waits.
+/// How often the machine checks its `ImportLink` for changes by an operator while it waits.
 const LOOK_MS: u64 = 1_000;
-/// The progress is saved after a page if it is older than this.
+/// After a page, the progress is saved if the last save is older than this.
 const SAVE_MS: u64 = 5_000;
-/// How many removals of one pass need no confirmation by an operator: this number, or this percentage of all versions.
-/// If the source lists nothing at all, every removal needs confirmation.
+/// A pass may remove `REMOVALS_MAX` versions, or `REMOVALS_PERCENT_MAX` percent of all versions if that is more.
+/// Further removals need an operator's confirmation. If the source lists nothing at all, every removal needs
+/// confirmation.
 const REMOVALS_MAX: u64 = 20;
 const REMOVALS_PERCENT_MAX: u64 = 10;
 
-/// A key at the source and here, with all versions of both, the newest first.
+/// A key with all its versions at the source and all its local versions. Both lists begin with the newest version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyState {
     pub key: String,
@@ -44,7 +46,8 @@ pub struct Page {
     pub keys: Vec<KeyState>,
     /// The last key of the page; `None`: it is the last page.
     pub next: Option<String>,
-    /// Set if the page's key range has more local-only keys than fit. They continue after this key.
+    /// Set if the page's key range has more local-only keys than one page can hold. The next page lists the local-only
+    /// keys after this key.
     pub here_next: Option<String>,
 }
 
@@ -93,16 +96,18 @@ pub enum Event {
 pub enum Effect {
     /// Return `Woke` at this time.
     Wait { until_ms: u64 },
-    /// List the source after this key, and the local keys in the same range. With `here_after`, list only the later
-    /// keys that exist only here. A page of the source may span any number of such keys.
+    /// List the source after this key, and the local keys in the same range. If `here_after` is set, list just the
+    /// local-only keys after `here_after`. This is needed because the key range of one source page may contain any
+    /// number of local-only keys.
     List { after: Option<String>, here_after: Option<String> },
-    /// Perform these steps, several at a time. The steps of one key run in order.
+    /// Perform the steps of one key, in order. Several keys may be processed at the same time.
     Perform { key: String, steps: Vec<Step> },
     /// Store the progress.
     Save,
-    /// Store this progress while the steps of a page go on. No event follows.
+    /// Store this progress for display while the steps of a page are still running. This effect produces no event.
     Show(Box<ImportProgress>),
-    /// Remove the link, wait until every datacenter knows, and remove delete markers from a bucket without versions.
+    /// Remove the link, wait until every datacenter has seen the removal, and remove delete markers from a bucket
+    /// without versions.
     Clean,
     /// The import has ended.
     End,
@@ -140,7 +145,7 @@ pub struct Job {
     progress: ImportProgress,
     state: State,
     retry_ms: u64,
-    /// The bytes that were imported when the progress was last saved.
+    /// The total of imported bytes at the time of the last save.
     saved_bytes: u64,
     /// The progress before the page that is being copied: a restart continues from there.
     before_page: ImportProgress,
@@ -252,7 +257,8 @@ impl Job {
         effects
     }
 
-    /// Counts a removal, and decides whether it exceeds the limit.
+    /// Counts a removal, and returns whether it is allowed. `shows_any` is whether the source has listed any version in
+    /// this pass.
     fn may_remove(&mut self, link: &ImportLink, shows_any: bool) -> bool {
         let known = self.progress.total.versions.max(self.progress.seen.versions);
         let removals_max = REMOVALS_MAX.max(known * REMOVALS_PERCENT_MAX / 100);

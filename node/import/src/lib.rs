@@ -1,4 +1,5 @@
-//! Imports buckets from other S3 stores while clients already use them here.
+//! Imports buckets from other S3 stores while clients already use them here. In this crate, "the source" is the other
+//! store, and "here" is this cluster.
 //!
 //! ```text
 //! link       what is stored about an import, in the rows of its buckets
@@ -17,8 +18,8 @@
 //! This crate owns no durable format besides the two documents in `link`. `meridian-index` defines how rows with
 //! imported versions are stored and merged (import-yields).
 //!
-//! Invariants: an import never overrides a client's write or delete here; every imported byte was compared with the
-//! checksum that the source has for it, if it has one.
+//! Invariants: an import never overrides a client's write or delete here; every imported object is verified against the
+//! source's checksum, if the source has one.
 
 mod bandwidth;
 mod copier;

@@ -3,12 +3,12 @@
 //! datacenter has them.
 //!
 //! Invariants: the importing node changes the link only when it removes it at the end; unknown fields are ignored, and
-//! new ones have defaults, so that releases can read each other's documents.
+//! new ones have defaults, so that different releases of Meridian can read each other's documents.
 
 use meridian_types::DatacenterId;
 use serde::{Deserialize, Serialize};
 
-/// The most errors that are kept with their keys; all are counted.
+/// The maximum number of errors that are stored with their keys. Further errors are only counted.
 pub const ERRORS_KEPT_MAX: usize = 20;
 
 /// The source of one bucket, and how it is imported.
@@ -31,7 +31,7 @@ pub struct ImportLink {
     pub datacenter: DatacenterId,
     /// When the import began, in Unix milliseconds.
     pub started_ms: u64,
-    /// The most bytes per second that are copied for this bucket; 0: no limit.
+    /// The bandwidth limit for this bucket; 0 means no limit.
     #[serde(default)]
     pub bytes_per_second: u64,
     /// Objects that clients write here are written to the source, too.
@@ -107,7 +107,8 @@ pub struct ImportProgress {
     pub began_ms: u64,
     /// The last key that the running pass has finished.
     pub after: Option<String>,
-    /// The last finished local-only key of the page that follows `after`.
+    /// Set if the page after `after` has too many local-only keys to process at once. It is the last local-only key
+    /// that was processed.
     pub here_after: Option<String>,
     /// `seen` is the amount that the running pass has seen at the source. `here` is the part of it that exists here.
     pub seen: Amount,
@@ -116,17 +117,17 @@ pub struct ImportProgress {
     pub in_page: Amount,
     /// The amount that the last complete pass saw.
     pub total: Amount,
-    /// Versions stored, removed and written back since the import began.
+    /// The amount imported since the import began. `removed` and `written_back` cover the same period.
     pub imported: Amount,
-    /// Objects among those imported for which the source reports no checksum: only their length was compared.
+    /// The number of imported objects for which the source reports no checksum. Only their length was compared.
     pub unverified: u64,
     pub removed: u64,
     pub written_back: u64,
     /// The number of changes by the running pass, and by the last complete pass.
     pub changes: u64,
     pub last_changes: u64,
-    /// Versions that were deleted at the source: those that the running pass removes, and those that it keeps because
-    /// there are too many.
+    /// These two fields count versions that were deleted at the source. The running pass removes `removals` of them
+    /// here, and keeps `held_removals` because they exceed the limit on removals.
     pub removals: u64,
     pub held_removals: u64,
     /// The previous pass kept versions because there were too many removals. No version is removed until all of them
@@ -140,7 +141,8 @@ pub struct ImportProgress {
     pub skipped: u64,
     /// The first failures and skipped versions of the running pass, or of the last one.
     pub failures: Vec<ImportFailure>,
-    /// When the last pass without errors began: everything older at the source is here.
+    /// When the last pass without errors began. Everything that was written at the source before that time has been
+    /// imported.
     pub complete_ms: u64,
     /// The running pass began after the cut-over.
     pub after_cut_over: bool,
@@ -154,13 +156,14 @@ pub struct ImportProgress {
     pub saved_ms: u64,
     /// Bytes per second since the previous progress document.
     pub rate: u64,
-    /// The name of the import and the datacenter that copies, which are needed after the link is gone.
+    /// The name of the import, and the datacenter that runs it. They are repeated here because they are still needed
+    /// after the link has been removed.
     pub name: String,
     pub datacenter: Option<DatacenterId>,
 }
 
 impl ImportProgress {
-    /// Keeps a failure, if it is one of the first.
+    /// Records a failure, unless `ERRORS_KEPT_MAX` failures are already recorded.
     pub fn keep_failure(&mut self, key: &str, reason: String) {
         if self.failures.len() < ERRORS_KEPT_MAX {
             self.failures.push(ImportFailure { key: key.to_owned(), reason });

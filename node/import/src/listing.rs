@@ -1,8 +1,9 @@
-//! Pages of the source for listings by clients: always in byte order, with common prefixes as S3 defines them.
+//! Lists the source on behalf of clients. The pages are always in byte order, and have common prefixes as S3 defines
+//! them.
 //!
-//! Sources differ. MinIO and SeaweedFS do not continue after a common prefix with a delimiter other than `/`. Garage
-//! repeats the prefix after which a page should begin. SeaweedFS lists directories before their neighbours (`b/1`
-//! before `b-1`). This module uses only behaviour that all of them implement correctly.
+//! Sources differ. MinIO and SeaweedFS do not continue after a common prefix with a delimiter other than `/`. If a page
+//! should begin after a common prefix, Garage returns that prefix again. SeaweedFS lists directories before their
+//! neighbours (`b/1` before `b-1`). This module uses only behaviour that all of them implement correctly.
 
 use meridian_object::ListRequest;
 
@@ -22,7 +23,7 @@ const PAGE_MAX: usize = 1000;
 pub struct Listed {
     pub objects: Vec<(String, SourceVersion)>,
     pub common_prefixes: Vec<String>,
-    /// The page is complete up to here, and more may follow; `None`: it is the last one.
+    /// The key or common prefix after which the next page begins; `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -33,7 +34,8 @@ pub fn common_prefix<'k>(prefix: &str, delimiter: Option<&str>, key: &'k str) ->
     Some(&key[..prefix.len() + end + delimiter.len()])
 }
 
-/// Where the source continues after `after`. All keys under a common prefix that was listed are skipped.
+/// The `start-after` value to send to the source. If `after` is within a common prefix, that prefix has already been
+/// listed, so the value skips all keys under it.
 pub fn start_after(prefix: &str, delimiter: Option<&str>, after: Option<&str>) -> Option<String> {
     let after = after.filter(|after| !after.is_empty())?;
     Some(match common_prefix(prefix, delimiter, after) {

@@ -1,9 +1,11 @@
-//! Users, groups, access keys and policies from the files that MinIO exports, so that clients keep their keys.
+//! Reads users, groups, access keys and policies from the files that MinIO exports, so that clients can keep their
+//! access keys.
 //!
 //! `mc admin cluster iam export` writes `iam-assets/*.json`, with all secret keys; `mc admin cluster bucket export`
 //! writes the configuration of each bucket. The formats are those of MinIO 2025 (docs/migrate.md).
 //!
-//! Access keys that belong to the root user, or that have a policy of their own, become separate users.
+//! An access key of the root user becomes a separate user. An access key with a policy of its own also becomes a
+//! separate user, but only if its owner has unrestricted access to objects.
 //!
 //! Invariants: no user gets more rights than before. Anything that can't be expressed is omitted and listed in
 //! `left_out`.
@@ -43,7 +45,7 @@ pub enum MinioError {
 pub struct MinioIam {
     pub users: Vec<MinioUser>,
     pub groups: Vec<MinioGroup>,
-    /// The policies that a user or group has, by name.
+    /// The documents of all policies that are attached to a user or group, by policy name.
     pub policies: BTreeMap<String, String>,
     /// What is left out, and why.
     pub left_out: Vec<String>,
@@ -188,8 +190,9 @@ impl MinioIam {
         self.left_out.push(format!("access key {access_key} of {parent}: {reason}; create a user for it"));
     }
 
-    /// Whether a user has unrestricted access to objects. Only then does the policy of one of its access keys alone
-    /// determine the rights of that key.
+    /// Whether a user has unrestricted access to objects. In MinIO, an access key with its own policy has only the
+    /// rights that both this policy and its user allow. So the policy alone describes the key's rights only if the user
+    /// is unrestricted.
     fn may_everything(&self, user: usize, all: &BTreeMap<String, Value>) -> bool {
         let user = &self.users[user];
         let groups = self.groups.iter().filter(|group| user.groups.contains(&group.name));
@@ -248,7 +251,7 @@ fn statements(document: &Value) -> Vec<Value> {
     }
 }
 
-/// A field that is one text or several.
+/// The strings of a JSON field that is either a string or an array of strings.
 fn texts(field: &Value) -> Vec<&str> {
     match field {
         Value::Array(texts) => texts.iter().filter_map(Value::as_str).collect(),

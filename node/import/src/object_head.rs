@@ -1,4 +1,4 @@
-//! The head of an object at the source, from the headers of a response to GET or HEAD.
+//! Parses the metadata of an object at the source from the headers of a response to GET or HEAD.
 //!
 //! Invariants: everything that clients set on the object is kept; a header that can't be understood is left out, never
 //! changed.
@@ -26,7 +26,7 @@ const CHECKSUMS: [(&str, ChecksumAlgorithm); 5] = [
 /// What a response says about an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObjectHead {
-    /// Without tags: the headers only say how many there are.
+    /// The attributes do not include tags, because the headers contain only the number of tags.
     pub attributes: Attributes,
     pub tag_count: u32,
     /// Bytes. In a response for one part, the size of that part.
@@ -39,9 +39,10 @@ pub struct ObjectHead {
     pub checksum: Option<Checksum>,
     /// The number of parts of a multipart object. Set only if a part was requested.
     pub parts: Option<u16>,
-    /// The ETag is the MD5 of the object's bytes, or of the MD5s of its parts.
+    /// Whether the ETag is the MD5 of the object's bytes, or the MD5 of its parts' MD5s.
     pub has_md5: bool,
-    /// The mark of the import that wrote the object back to the source after a client wrote it here. Not user metadata.
+    /// The value of the `WRITTEN_BACK` metadata. It is set if a client wrote the object here and an import then copied
+    /// it to the source. It is not included in `attributes`.
     pub written_back: Option<String>,
 }
 
@@ -98,7 +99,7 @@ impl ObjectHead {
     }
 }
 
-/// A value as UTF-8, or as Latin-1 if it is not.
+/// Decodes a header value as UTF-8, or as Latin-1 if it is not valid UTF-8.
 fn text_of(value: &HeaderValue) -> String {
     let bytes = value.as_bytes();
     match std::str::from_utf8(bytes) {

@@ -1,4 +1,4 @@
-//! The sizes of the parts in which an object was uploaded: its ETag can't be verified without them.
+//! Determines the part sizes of a multipart object at the source. They are needed to verify its ETag.
 
 use crate::source::{Source, SourceError};
 
@@ -15,7 +15,8 @@ pub enum Certainty {
     /// The source has reported equal sizes for the first two parts. All parts but the last are assumed to have that
     /// size.
     Inferred,
-    /// The source does not report part sizes. A mismatch means that the guess was wrong, not the bytes.
+    /// The source does not report part sizes. An ETag mismatch is then attributed to a wrong guess, not to damaged
+    /// bytes.
     Guessed,
 }
 
@@ -26,7 +27,7 @@ pub struct Parts {
 }
 
 /// The `count` parts of an object of `size` bytes; `None` if they can't be determined. With `each`, the size of every
-/// part is requested from the source. Most clients use one size for all parts but the last, but some do not.
+/// part is requested from the source. This is needed for the few clients that upload parts of varying sizes.
 ///
 /// # Errors
 /// `Unreachable`.

@@ -19,7 +19,7 @@ pub struct SourceVersion {
 }
 
 impl SourceVersion {
-    /// Whether it was uploaded in parts, as its ETag says.
+    /// Whether the ETag shows that the version was uploaded in parts.
     pub fn is_in_parts(&self) -> bool {
         self.etag.as_ref().is_some_and(|etag| etag.contains('-'))
     }
@@ -60,14 +60,15 @@ pub enum Step {
     Remove {
         version: VersionId,
     },
-    /// Writes the current object to the source. `is_newer`: the object is newer than the source's. Otherwise it is
-    /// written only if the source has an earlier version that this import wrote back. Such a version can look newer,
-    /// because the source dates it by its arrival.
+    /// Writes the current object to the source. `is_newer`: the object is newer than the source's. If `is_newer` is
+    /// false, the object is written only if the source has an earlier version that this import wrote back. Such a
+    /// version can look newer, because its modification time at the source is the time of the write-back.
     WriteBack {
         size: u64,
         is_newer: bool,
     },
-    /// Deletes the object at the source, because a client has deleted it here. `is_newer` as above.
+    /// Deletes the object at the source, because a client has deleted it here. `is_newer` has the same meaning as in
+    /// `WriteBack`.
     DeleteBack {
         is_newer: bool,
     },
@@ -84,7 +85,8 @@ impl Step {
     }
 }
 
-/// The row that each version of the source has or gets here. `versions` is in the order of S3: the newest first.
+/// Returns the slot of each source version: the local row in which it is stored, or will be stored. `versions` is in
+/// the order of S3: the newest first.
 pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSlot> {
     let mut slots = vec![ImportedSlot::Null; versions.len()];
     let mut before = None;
@@ -95,9 +97,9 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
         // only whole seconds.
         let last = if before == Some(version.modified_ms) { rank } else { 0 };
         before = Some(version.modified_ms);
-        // An imported version keeps its slot when older ones are removed at the source, so look for it here first. A
-        // version whose id can't be kept is matched by content. If several match, take the oldest one ranked above
-        // `last`.
+        // An imported version keeps its slot when older ones are removed at the source, so look for it here first. If
+        // Meridian can't use the source's id for a version, the version is matched by content. If several match, take
+        // the oldest one ranked above `last`.
         let id = ImportedVersion::kept_id(id);
         let of_time = here.iter().rev().filter(|there| there.modified_ms == version.modified_ms && there.id == id);
         let mut known = of_time.filter(|there| there.version != VersionId::Null).filter(|there| match id {

@@ -21,7 +21,8 @@ pub struct ImportReport {
     /// The endpoint of the source; empty when the import has ended.
     pub source: String,
     pub state: ImportState,
-    /// Everything at the source that is older than this is imported; `None` before the first complete pass.
+    /// How far the import is behind: every change at the source that is older than this many milliseconds has been
+    /// imported. `None` before the first complete pass.
     pub behind_ms: Option<u64>,
     pub objects: u64,
     pub objects_left: u64,
@@ -41,7 +42,7 @@ pub struct ImportReport {
     pub buckets: Vec<BucketReport>,
 }
 
-/// The states of an import, the least advanced first: the state of an import is that of its least advanced bucket.
+/// The states of an import, from the least to the most advanced. An import has the state of its least advanced bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ImportState {
@@ -89,7 +90,7 @@ pub struct StartRequest {
     pub secret_key: String,
     pub ca_pem: Option<String>,
     pub buckets: Vec<StartBucket>,
-    /// The limit for each bucket; 0: no limit.
+    /// The bandwidth limit for each bucket; 0 means no limit.
     pub bytes_per_second: u64,
     pub write_back: bool,
 }
@@ -114,7 +115,7 @@ pub struct ChangeRequest {
     pub bytes_per_second: Option<u64>,
     /// A further pass begins at once.
     pub verify: bool,
-    /// The import ends at once, without the source. Objects that are not imported yet are abandoned.
+    /// The import ends at once, without contacting the source. Objects that are not imported yet are abandoned.
     pub without_source: bool,
 }
 
@@ -135,8 +136,8 @@ impl Imports {
         if request.name.is_empty() || request.buckets.is_empty() {
             return Err(invalid("it needs a name and at least one bucket".to_owned()));
         }
-        // All buckets are checked before the first one begins. Buckets of the same import continue, so that a request
-        // whose response was lost can be repeated.
+        // Check all buckets before any import begins. A bucket that already belongs to this import is accepted, so that
+        // a request whose response was lost can be repeated.
         let mut new = Vec::with_capacity(request.buckets.len());
         for StartBucket { name, expected } in &request.buckets {
             let bucket = name.parse::<BucketName>().map_err(|error| invalid(format!("bucket {name}: {error}")))?;
@@ -188,7 +189,8 @@ impl Imports {
             // Remove the progress of an earlier import. It would make this import look finished.
             self.objects.change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None)).await?;
             let row = self.objects.set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
-            // Without a progress document, an import that ends before its first page would be unknown.
+            // Create a progress document now. Otherwise an import whose link is removed before its first page would
+            // leave no record, and would be neither reported nor cleaned up.
             let (name, datacenter) = (request.name.clone(), Some(datacenter));
             let progress = ImportProgress { name, datacenter, ..ImportProgress::default() };
             let text = serde_json::to_string(&progress).map_err(|error| ObjectError::Storage(error.to_string()))?;

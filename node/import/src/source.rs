@@ -1,7 +1,8 @@
 //! The S3 client for the source of an import: one bucket at one endpoint, with signed requests and streamed bodies.
 //!
-//! It handles the responses of AWS, MinIO, SeaweedFS and Garage (`docs/migrate.md` lists the differences): keys are
-//! encoded only if the response says so; a bucket without versions is listed by its objects.
+//! It handles the responses of AWS, MinIO, SeaweedFS and Garage (`docs/migrate.md` lists the differences): object keys
+//! are URL-decoded only if the response declares that encoding, and a bucket without versions is listed with
+//! `ListObjectsV2`.
 //!
 //! Invariants: every request has a deadline, and every body ends if no byte arrives for `IDLE_MAX`; a page contains all
 //! versions of each of its keys.
@@ -37,7 +38,7 @@ use crate::object_head::{ObjectHead, percent_decoded, unix_ms, unquoted};
 use crate::reconcile::SourceVersion;
 use crate::xml::{Element, XmlError};
 
-/// How long the source may take for the head of a response, and for a short body.
+/// The timeout for the headers of a response, and for a body that is read into memory.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 /// The lowest rate at which a source must accept objects that are written back, in bytes per second.
 const WRITTEN_PER_SECOND_MIN: u64 = 1 << 20;
@@ -45,13 +46,13 @@ const WRITTEN_PER_SECOND_MIN: u64 = 1 << 20;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The longest response that is read into memory.
 const RESPONSE_SIZE_MAX: usize = 16 << 20;
-/// Versions of one page of a listing (S3).
+/// The maximum number of versions on one page of a listing, as in S3.
 const PAGE_MAX: usize = 1000;
 /// The page size for listing the versions of a single key.
 const PAGE_OF_KEY: usize = 50;
 /// How long the client caches whether the bucket has versions.
 const TRAITS_KNOWN_FOR: Duration = Duration::from_secs(60);
-/// Most versions of one key: they are compared in memory.
+/// The maximum number of versions of one key. The limit exists because they are compared in memory.
 const VERSIONS_OF_KEY_MAX: usize = 100_000;
 /// The paths at which Linux distributions keep the system's CA certificates.
 const TRUSTED: [&str; 3] =
@@ -74,8 +75,8 @@ pub enum SourceError {
 }
 
 impl SourceError {
-    /// Whether the object does not exist. A missing bucket says nothing about its objects: the bucket may have another
-    /// name, or its disk may not be mounted.
+    /// Whether the object does not exist. `NoSuchBucket` does not count, because the objects may still exist: the
+    /// bucket may have another name, or its disk may not be mounted.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, code, .. } if code != "NoSuchBucket")
     }
@@ -134,7 +135,7 @@ pub struct CurrentPage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Traits {
     pub has_versions: bool,
-    /// Keys are in the order of directories: `b/1` before `b-1`. Otherwise they are in byte order.
+    /// If true, keys are listed in directory order (`b/1` before `b-1`). If false, they are listed in byte order.
     pub is_tree_ordered: bool,
 }
 
@@ -172,7 +173,7 @@ impl Source {
         })
     }
 
-    /// Sends a request without a body. `query` is encoded.
+    /// Sends a request without a body. `query` must already be percent-encoded.
     async fn send(
         &self,
         method: Method,
@@ -249,7 +250,8 @@ impl Source {
         Ok(buckets.all("Bucket").map(|bucket| bucket.text_of("Name").to_owned()).collect())
     }
 
-    /// How the source lists this bucket. Versions may be enabled at any time.
+    /// How the source lists this bucket. The result is cached only for `TRAITS_KNOWN_FOR`, because versioning may be
+    /// enabled at any time.
     ///
     /// # Errors
     /// `SourceError`.
@@ -264,7 +266,8 @@ impl Source {
                 let server = response.headers().get(SERVER).and_then(|server| server.to_str().ok());
                 let is_tree_ordered = server.is_some_and(|server| server.starts_with("SeaweedFS"));
                 let has_versions = !Element::parse(&read_text(response).await?)?.text_of("Status").is_empty();
-                // SeaweedFS leaves out keys between two pages of versions, but not between two pages of objects.
+                // SeaweedFS skips keys between the pages of a version listing. Its object listings are complete, so
+                // treat its buckets as unversioned.
                 Traits { has_versions: has_versions && !is_tree_ordered, is_tree_ordered }
             }
             Err(error) if error.is_unknown_request() => Traits { has_versions: false, is_tree_ordered: false },
@@ -290,7 +293,7 @@ impl Source {
         match self.send(Method::HEAD, "", "", &[]).await {
             Ok(_) => Ok(true),
             Err(SourceError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(false),
-            // The key may be denied access to the bucket itself and still be allowed to read its objects.
+            // The access key may be denied access to the bucket itself and still be allowed to read its objects.
             Err(SourceError::Refused { status: StatusCode::FORBIDDEN, .. }) => Ok(true),
             Err(error) => Err(error),
         }
@@ -304,7 +307,7 @@ impl Source {
         self.list_with_prefix("", after).await
     }
 
-    /// `list`, only of keys with this prefix.
+    /// Like `list`, but returns only keys with this prefix.
     ///
     /// # Errors
     /// As `list`.
@@ -417,13 +420,14 @@ impl Source {
     }
 
     /// # Errors
-    /// `SourceError`. `is_missing` is also true for a delete marker without a named version.
+    /// `SourceError`. If `version` is `None` and the current version is a delete marker, the error's `is_missing` is
+    /// true.
     pub async fn head(&self, key: &str, version: Option<&str>) -> Result<ObjectHead, SourceError> {
         let response = self.send(Method::HEAD, key, &version_query(version, ""), &[]).await?;
         Ok(ObjectHead::of(response.headers()))
     }
 
-    /// The head of one part; its size is that of the part.
+    /// Sends HEAD for one part of an object. The returned size is the size of that part.
     ///
     /// # Errors
     /// `SourceError`.
@@ -443,7 +447,8 @@ impl Source {
         Ok(set.all("Tag").map(|tag| (text(tag, "Key"), text(tag, "Value"))).collect())
     }
 
-    /// Opens an object, or a range of it. `etag`: succeed only if the object still has this ETag.
+    /// Opens an object, or a range of it. If `etag` is given, the request succeeds only if the object still has that
+    /// ETag.
     ///
     /// # Errors
     /// `SourceError`.

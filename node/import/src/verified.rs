@@ -1,7 +1,8 @@
 //! Verifies the bytes of an object against the source's ETag and checksum, while they are streamed.
 //!
-//! The MD5 of an object that was uploaded whole is computed when it is stored. This module verifies the ETags of
-//! objects that were uploaded in parts (the MD5 of the parts' MD5s), and the checksums that clients selected.
+//! The ETag of a single-part object is its MD5, which is checked by the code that stores the object. This module
+//! verifies the ETags of objects that were uploaded in parts (the MD5 of the parts' MD5s), and the checksums that
+//! clients selected.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 
 /// Computes the ETag of a multipart object while its bytes are streamed.
 struct PartHasher {
-    /// The sizes of the parts that have not ended, the last one first.
+    /// The sizes of the parts after the current one, in reverse order.
     sizes: Vec<u64>,
     /// Bytes of the current part that are still to come.
     left: u64,

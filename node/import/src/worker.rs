@@ -1,7 +1,8 @@
-//! Runs the imports of a datacenter on the node that leads its catalog: performs what `Job` decides.
+//! Runs the imports of a datacenter on the node that leads its catalog. The worker performs the effects that `Job`
+//! returns.
 //!
 //! Invariants: at most `STEPS_IN_FLIGHT_MAX` keys of a bucket are copied at a time; a node that no longer leads the
-//! catalog stops within a second, and the next one continues from the saved progress. It is harmless if two nodes
+//! catalog stops within a second, and the next leader continues from the saved progress. It is harmless if two nodes
 //! briefly copy the same version, because a version is stored once.
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -24,9 +25,10 @@ use crate::source::SourcePage;
 
 /// How often the worker checks which buckets are to be imported.
 const LOOK: Duration = Duration::from_secs(1);
-/// The most keys of a bucket that are copied at a time.
+/// The maximum number of keys of a bucket that are copied at a time.
 const STEPS_IN_FLIGHT_MAX: usize = 32;
-/// Maximum number of keys on a page that exist only here. If the source lists nothing, all keys fall on one page.
+/// The maximum number of local-only keys on one page. Without this limit, all local keys would be on one page if the
+/// source lists nothing.
 const ONLY_HERE_MAX: usize = 10_000;
 /// How long the nodes of a datacenter may take to apply a change of the catalog. The import waits this long at its
 /// start and end, so that every node has begun or stopped writing delete markers for it.
@@ -79,7 +81,7 @@ impl Imports {
         }
     }
 
-    /// The buckets whose import is not finished, and runs in this datacenter.
+    /// The buckets that have an unfinished import in this datacenter.
     async fn due(&self) -> Result<Vec<BucketName>, ObjectError> {
         let buckets = self.objects.list_buckets().await?;
         let is_due = |bucket: &BucketRow| match self.linked(bucket) {
@@ -177,8 +179,8 @@ impl Imports {
         Ok(self.linked(&row)?.map(|linked| (self.copier(&row, &linked), linked)))
     }
 
-    /// A page of the source, and the local keys in the same range. With `here_after`, the next keys that exist only
-    /// here.
+    /// Lists a page of the source, and the local keys in the same range. If `here_after` is set, returns just the
+    /// local-only keys of that range that follow `here_after`.
     async fn page(&self, name: &BucketName, after: Option<String>, here_after: Option<String>) -> Result<Page, String> {
         let Some((copier, linked)) = self.with_source(name).await.map_err(|error| error.to_string())? else {
             return Err(REMOVED.to_owned());
@@ -213,7 +215,7 @@ impl Imports {
         Ok(Page { keys: join(there, here), next, here_next })
     }
 
-    /// Copies some keys, and returns what to do after the last one.
+    /// Performs the steps of several keys concurrently. Returns the effects that the job produces in response.
     async fn perform(
         &self,
         job: &mut Job,
@@ -249,7 +251,7 @@ impl Imports {
         Ok(effects)
     }
 
-    /// Returns when the link of an import is removed: then nothing more is copied.
+    /// Waits until the link of the import has been removed. The caller then cancels its running step.
     async fn removed(&self, name: &BucketName) {
         loop {
             tokio::time::sleep(LOOK).await;

@@ -16,7 +16,7 @@ const FILE_LENGTH: usize = 30;
 const STORED: u16 = 0;
 const DEFLATED: u16 = 8;
 const ENCRYPTED: u16 = 1;
-/// The largest file that is unpacked: exports have a few MiB.
+/// The largest file that is unpacked. MinIO's exports are only a few MiB in size.
 const FILE_SIZE_MAX: usize = 256 << 20;
 
 /// Why an archive can't be read.

@@ -1,8 +1,8 @@
-//! `apply`: applies one command to one partition. This file has the common parts: the state row, the log, superseded
-//! rows. Each kind of command has its own file in this module.
+//! `apply`: applies one command to one partition. This file has the common parts: the state row and the log. Each kind
+//! of command has its own file in this module.
 //!
-//! Invariants: all changes go into the one write set of the view; the state row is written last and only when it
-//! changed; a log entry's cursors and position are those at the time of the apply.
+//! Invariants: all changes go into one write set, which belongs to `view`; the state row is written last and only when
+//! it changed; a log entry gets the cursors and the log position that the partition has when the command is applied.
 
 mod adopt;
 mod catalog;
@@ -125,7 +125,8 @@ struct Apply<'v, 'b, P: Plant> {
     view: &'v mut Overlay<'b>,
     state: PartitionState,
     usage: UsageChanges,
-    /// For local proposals: new rows refer to no needle stamped at or below it (horizon-before-sweep).
+    /// A row that a local proposal creates must not refer to a needle that is stamped at or below this timestamp
+    /// (horizon-before-sweep). It is zero for other commands.
     horizon: Timestamp,
     /// The trace context of the proposal that is being applied.
     trace: Option<TraceContext>,
@@ -178,7 +179,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.stamped(stamp);
     }
 
-    /// Records that a local stamp was used: later stamps must be above it (stamps-only-rise), so its timestamp is
+    /// Records that a local stamp was used. Later stamps must be above it (stamps-only-rise), so its timestamp is
     /// closed as well.
     fn stamped(&mut self, stamp: Stamp) {
         self.close(stamp.timestamp);

@@ -3,11 +3,11 @@
 //!
 //! [`Attributes`] holds the values that are set with the write, and never changes. [`Annotations`] holds the values
 //! that are changed later, each with the stamp of its change. A change of tags in one datacenter and a new write of the
-//! key in another therefore do not undo each other: the write's stamp decides the version, and within one version each
-//! annotation has its own stamp.
+//! key in another therefore do not undo each other: the stamps of the writes decide which version is current. Within
+//! one version, the latest change of each annotation wins.
 //!
 //! Invariants: `Annotations::join` is commutative, associative and idempotent (property test in `merge`); a merge never
-//! reverts a date that was promised under COMPLIANCE.
+//! shortens a retention date that was set in COMPLIANCE mode.
 
 use meridian_types::Stamp;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub struct Attributes {
     pub user_metadata: Vec<(String, String)>,
     pub tags: Vec<(String, String)>,
     pub website_redirect: Option<String>,
-    /// Returned to clients; all classes are stored alike. `None` is STANDARD.
+    /// The storage class is only returned to clients. It does not affect how the object is stored. `None` is STANDARD.
     pub storage_class: Option<String>,
     /// The account that wrote the object, if that is not the bucket's owner.
     pub owner: Option<String>,
@@ -63,7 +63,8 @@ pub struct Stamped<T> {
     pub value: T,
 }
 
-/// Changes since the write; `None` where the write's own value still holds.
+/// The attributes that were changed after the write. A field is `None` if the value that was set with the write still
+/// applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Annotations {
     pub tags: Option<Stamped<Vec<(String, String)>>>,
@@ -89,7 +90,7 @@ pub enum Change {
     Metadata(Vec<(String, String)>),
 }
 
-/// A version that cannot be removed, or whose retention cannot be changed.
+/// The error for a version that cannot be removed, or whose retention cannot be changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Locked;
 
@@ -104,7 +105,7 @@ impl Annotations {
         [tags, retention, legal_hold, acl, metadata].into_iter().flatten()
     }
 
-    /// Adopts the changes of `other` that are later.
+    /// Merges `other` into these annotations. For each annotation, the change with the later stamp wins.
     pub(crate) fn join(&mut self, other: &Annotations) {
         fn later<T: Clone>(own: &mut Option<Stamped<T>>, other: Option<&Stamped<T>>) {
             if let Some(other) = other
@@ -185,10 +186,11 @@ pub(crate) fn check_removal(attributes: &Attributes, now_unix_ms: u64, bypass_go
     }
 }
 
-/// Whether a retention may replace another at the given time. It may always be extended.
+/// Whether a retention may replace another at the given time. A retention may always be extended in the same mode.
 ///
 /// # Errors
-/// `Locked` when it would become weaker without permission.
+/// `Locked` if the change shortens or removes an unexpired retention, or changes its mode. `bypass_governance` permits
+/// such changes of a GOVERNANCE retention.
 pub(crate) fn check_retention_change(
     existing: Option<Retention>,
     new: Option<Retention>,

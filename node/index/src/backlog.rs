@@ -1,7 +1,7 @@
-//! The writes of one datacenter's log that another datacenter does not have yet, by key.
+//! Lists the writes in one datacenter's log that another datacenter does not have yet, with their keys.
 //!
 //! The destination reports up to which time it has everything (status-from-destination). This module lists the writes
-//! in the log after that time. Invariant: the order is that of the log, and so of the stamps.
+//! in the log after that time. Invariant: the writes are listed in log order, which is also the order of their stamps.
 
 use meridian_types::{BucketId, DatacenterId, Stamp, Timestamp};
 
@@ -12,7 +12,7 @@ use crate::logged::{entry, log_above, version_in};
 use crate::queries::scan;
 use crate::rows::VersionKind;
 
-/// One write.
+/// A write that the destination does not have yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unarrived {
     pub stamp: Stamp,

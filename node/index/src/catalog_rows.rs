@@ -1,5 +1,5 @@
-//! The catalog's rows of buckets. The catalog is a partition like any other, with rows of its own; the rows of users
-//! and groups are in `user_rows`.
+//! The catalog's rows of buckets. The catalog is a partition like any other, but it has its own kinds of rows. The rows
+//! of users and groups are in `user_rows`.
 //!
 //! Invariants: a bucket's id derives from its name and its count of completed deletions (bucket-id-from-name), and a
 //! row with another id is refused; each setting that was ever set carries the stamp and the log position of its last
@@ -44,9 +44,9 @@ pub enum DocumentKind {
     Replication,
     /// From feature level 2 on.
     Quota,
-    /// Its presence means that objects of the bucket may have a time to live. From feature level 2 on.
+    /// If this document is present, objects of the bucket may have a time to live. From feature level 2 on.
     ExpiringObjects,
-    /// From feature level 2 on: how much may be lost with a datacenter (`loss-within-budget`).
+    /// The limit on the writes that may be lost with a datacenter (`loss-within-budget`). From feature level 2 on.
     LossBudget,
     /// The store that the bucket is imported from; present until the import is finished (import-yields). From feature
     /// level 2 on.
@@ -110,7 +110,7 @@ pub enum SettingChange {
     /// writes.
     Home(Option<DatacenterId>),
     ObjectLock(ObjectLock),
-    /// As `Document`, but changes nothing unless the document is still the one that the author has read.
+    /// Like `Document`, but conditional: sets the document to `text` only if it still equals `read`.
     Revision {
         kind: DocumentKind,
         read: Option<String>,
@@ -138,12 +138,12 @@ pub struct BucketSettings {
     pub code: Option<ReplicaCode>,
     /// The region named at creation, if any.
     pub region: Option<DatacenterName>,
-    /// Versions may be locked. Once enabled it cannot be disabled, and neither can versioning (S3).
+    /// Set if versions may be locked. Once Object Lock is enabled, neither it nor versioning can be disabled (S3).
     pub object_lock: Option<ObjectLock>,
     /// Policy, ACL and the other documents of its configuration, in the gateway's format.
     pub documents: BTreeMap<DocumentKind, String>,
     /// The only datacenter that accepts the bucket's writes (home-takes-all-writes); `None`: all of them do. Each
-    /// partition checks its own copy, in its `WriteFreezeRow`.
+    /// partition checks writes against its own copy of this value, which is in its `WriteFreezeRow`.
     pub home: Option<DatacenterId>,
 }
 
@@ -201,7 +201,7 @@ impl BucketSettings {
         }
     }
 
-    /// Whether a change still applies: a `Revision` requires the document that its author has read.
+    /// Whether a change still applies: a `Revision` applies only if the stored document still equals its `read`.
     pub(crate) fn takes(&self, change: &SettingChange) -> bool {
         match change {
             SettingChange::Revision { kind, read, .. } => self.document(*kind) == read.as_deref(),
@@ -209,7 +209,7 @@ impl BucketSettings {
         }
     }
 
-    /// Whether a setting is equal in both.
+    /// Whether the setting `name` has the same value in `self` and `other`.
     pub(crate) fn agrees(&self, other: &Self, name: SettingName) -> bool {
         match name {
             SettingName::Versioning => self.versioning == other.versioning,
@@ -261,14 +261,15 @@ pub struct SettingStamp {
     pub stamp: Stamp,
     /// The change's position in the log of `stamp.datacenter`.
     pub origin: OriginCursor,
-    /// The positions that its origin had applied from the other datacenters; used to detect concurrency
-    /// (concurrency-without-clocks).
+    /// How far the datacenter that made the change had applied the logs of the other datacenters. This is used to
+    /// detect concurrency (concurrency-without-clocks).
     pub cursors: CursorVector,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BucketState {
-    /// Deleted `deletions` times, and not created since. The row is kept, so that the next creation gets a new id.
+    /// The bucket was deleted, and no bucket of this name has been created since. The row is kept, so that the next
+    /// creation gets a new id.
     Deleted,
     Active,
 }
@@ -285,7 +286,8 @@ pub struct BucketRow {
     pub created: Stamp,
     /// The last change of the row.
     pub updated: Stamp,
-    /// The first creator: the canonical id of a user.
+    /// The canonical id of the user who created the bucket. If it was created concurrently, the first creator is the
+    /// owner.
     pub owner: String,
     pub state: BucketState,
     pub settings: BucketSettings,
@@ -294,7 +296,8 @@ pub struct BucketRow {
 }
 
 impl BucketRow {
-    /// The id that follows from name, deletions and state; `None` for a deleted row without a deletion.
+    /// The id that is derived from `name`, `deletions` and `state`. Returns `None` if the row is invalid because its
+    /// state is `Deleted` and `deletions` is 0.
     pub fn derived_id(&self) -> Option<BucketId> {
         let incarnation = match self.state {
             BucketState::Active => self.deletions,
@@ -307,7 +310,8 @@ impl BucketRow {
         self.state == BucketState::Active
     }
 
-    /// The home for the bucket's partitions; `None` if it never had one.
+    /// The bucket's home with the stamp of its last change, as the partitions store it. `None` if the bucket never had
+    /// a home.
     pub fn home(&self) -> Option<BucketHome> {
         let changed = self.changes.get(&SettingName::Home)?.stamp;
         Some(BucketHome { changed, datacenter: self.settings.home })

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - Every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` plain bytes).
-//! - The stamps of a run's needles never cross a horizon, a time below which unreferenced needles may be deleted
-//!   (horizon-before-sweep).
+//! - All needles of a run are stamped on the same side of every horizon. A horizon is a time below which unreferenced
+//!   needles may be deleted (horizon-before-sweep).
 //! - The stored form of a reference to one chunk is the same as before runs existed.
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 /// Bit position of the count of full chunks in a stored length. The length of a chunk needs far fewer bits.
 const COUNT_SHIFT: u32 = 24;
-/// Most chunks of one reference.
+/// The maximum number of chunks that one reference can name.
 pub const CHUNKS_IN_RUN_MAX: usize = 1 << (u32::BITS - COUNT_SHIFT);
 
 /// The base-2 logarithm of the time between two horizons in milliseconds. That time is about 33 s.
@@ -38,13 +38,13 @@ fn step_of(at: Timestamp) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredRef", into = "StoredRef")]
 pub struct ChunkRef {
-    /// The first needle; the others have the keys that follow.
+    /// The first needle. The other needles of a run have the consecutive needle keys after it.
     pub fid: Fid,
     /// The number of full chunks before the last one.
     pub whole_before: u8,
     /// Bytes of the last chunk's data, without the needle's header.
     pub length: u32,
-    /// The byte after the last of the needles in their volume file.
+    /// The offset in the volume file just after the needle that ends last.
     pub end_offset: u64,
     /// The greatest of the needles' stamps, which the volume's primary assigned (closed-before-watermark).
     pub stamp: Timestamp,
@@ -62,8 +62,9 @@ impl ChunkRef {
         usize::from(self.whole_before) + 1
     }
 
-    /// Adds the chunk that follows `chunks` in its object: to the last reference if it continues that run, else as a
-    /// new one. `whole_length` is the stored length of a full chunk.
+    /// Appends this chunk to `chunks`, the references to the preceding chunks of its object. If the chunk continues the
+    /// last run, that run is extended. Otherwise the chunk gets a new reference. `whole_length` is the stored length of
+    /// a full chunk.
     pub fn append_to(self, chunks: &mut Vec<ChunkRef>, whole_length: u32) {
         if let Some(last) = chunks.last_mut()
             && last.is_followed_by(&self, whole_length)
@@ -118,7 +119,7 @@ mod tests {
 
     const WHOLE: u32 = CHUNK_SIZE_MAX as u32;
 
-    /// The chunk whose key is `place` above that of `first`.
+    /// A chunk whose needle key is the needle key of `first` plus `place`.
     fn follower(first: &ChunkRef, place: u64, length: u32) -> ChunkRef {
         let fid = Fid { key: NeedleKey(first.fid.key.0 + place), ..first.fid };
         ChunkRef { fid, length, end_offset: first.end_offset + 100 - place, ..*first }

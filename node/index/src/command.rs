@@ -1,10 +1,11 @@
 //! Commands and responses: the entries of a raft group's log, and the results of `apply`.
 //!
-//! A command's bytes are the raft entry's payload and therefore durable; both forms are records with a version. A
-//! change to the object index is a [`Mutation`], which the replication log carries to the other datacenters.
+//! An encoded command is the payload of a raft entry, so it is stored on disk. Commands and responses are both encoded
+//! as records with a format version. A change to the object index is a [`Mutation`], which the replication log carries
+//! to the other datacenters.
 //!
-//! Invariants: a proposal contains everything that `apply` needs (entry-never-skipped); equal bytes have equal effects
-//! on equal state.
+//! Invariants: a proposal contains everything that `apply` needs (entry-never-skipped); applying the same command to
+//! the same state always has the same effect.
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, Cursor, OriginCursor, StableTimes};
@@ -37,62 +38,63 @@ pub enum Command {
     Local(Vec<Proposal>),
     /// A batch of another datacenter's log. The response is `Response::Remote`.
     Remote(RemoteBatch),
-    /// Promises that no later local entry is stamped at or below this (stamps-only-rise). The response is
+    /// Promises that no later local entry is stamped at or below this timestamp (stamps-only-rise). The response is
     /// `Response::Closed`.
     Close(Timestamp),
     /// Raises or lifts one attempt's write freeze of a bucket (freeze-bucket-everywhere). The response is
     /// `Response::Done`, or `TooManyWriteFreezes`.
     WriteFreeze { bucket: BucketId, attempt: WriteFreezeAttempt, raised: bool },
-    /// Starts a new incarnation of this datacenter's log (rollback-detected); a lower or equal one changes nothing. The
-    /// response is `Response::Done`.
+    /// Starts a new incarnation of this datacenter's log (rollback-detected). Changes nothing unless `to` is greater
+    /// than the current incarnation. The response is `Response::Done`.
     RaiseIncarnation { to: Incarnation },
-    /// Every member has everything stamped at or below these times: releases the rows that they have passed
+    /// Reports that every member has everything stamped at or below these times, and releases the rows up to them
     /// (reclaim-after-all-members, concurrency-without-clocks). Lower times change nothing. The response is
     /// `Response::Stable`.
     Stable(StableTimes),
     /// Adopts a bucket's home from the catalog and lifts one attempt's write freeze, atomically
     /// (freeze-bucket-everywhere, home-takes-all-writes). The response is `Response::Done`.
     Settle { bucket: BucketId, attempt: WriteFreezeAttempt, home: BucketHome },
-    /// These buckets are deleted: their write freezes become permanent and are no longer open
-    /// (freeze-bucket-everywhere). The response is `Response::Done`.
+    /// Records that these buckets are deleted. Their write freezes become permanent, and the search for abandoned
+    /// freezes skips them (freeze-bucket-everywhere). The response is `Response::Done`.
     Deleted { buckets: Vec<BucketId> },
     /// Drops these rows of the reclaim queue. Before that, this datacenter must have deleted the rows' needles in the
-    /// volumes that it owns. Rows that stable-data has not passed stay (reclaim-after-all-members). From feature level
-    /// 2 on. The response is `Response::Done`.
+    /// volumes that it owns. A row stays if it was superseded after the stable-data time, or if its chunks are lent to
+    /// another key (reclaim-after-all-members). From feature level 2 on. The response is `Response::Done`.
     Reclaimed { rows: Vec<ReclaimName> },
-    /// Removes entries of a log up to this position, as far as they are released (trim-the-released); its last entry
-    /// stays. From feature level 2 on. The response is `Response::Stable`.
+    /// Removes entries of a log up to this position, but only those that are released (trim-the-released). The newest
+    /// entry of the log always stays. From feature level 2 on. The response is `Response::Stable`.
     TrimLog { origin: DatacenterId, through: OriginCursor },
     /// From now on tombstones are written where listings do not scan them. From feature level 2 on. The response is
     /// `Response::Done`.
     SeparateTombstones,
-    /// Counts up to this many further rows, so that the usage of buckets is known. Changes of counted rows keep the
-    /// usage up to date. From feature level 2 on. The response is `Response::Stable`.
+    /// Continues the initial count of the buckets' usage with up to `rows_max` rows. Once a row is counted, every
+    /// change of it updates the usage. From feature level 2 on. The response is `Response::Stable`.
     CountUsage { rows_max: u32 },
-    /// From now on new objects and parts may not refer to needles stamped at or below this (horizon-before-sweep). A
+    /// From now on new objects and parts may not refer to needles stamped at or below `to` (horizon-before-sweep). A
     /// lower horizon changes nothing. From feature level 2 on. The response is `Response::Done`.
     RaiseHorizon { to: Timestamp },
     /// Begins to copy the partition from another datacenter. A copy that is in progress for the same reason continues,
     /// unless `again` is set. From feature level 2 on. The response is `Response::Copy`, as for the next two commands.
     StartCopy { reason: CopyReason, began: Timestamp, again: bool },
-    /// Merges rows of another datacenter. A part that does not follow the last one changes nothing. From feature level
-    /// 2 on.
+    /// Merges one part (a batch of rows) of a copy from another datacenter. Changes nothing unless the part directly
+    /// follows the previous one. From feature level 2 on.
     Adopt(Box<CopiedPart>),
-    /// Ends a phase of the copy that began at this time. After the last row, the cursors move to the log positions that
-    /// the rows cover. Send the command again while the phase stays the same. From feature level 2 on.
+    /// Ends a phase of the copy that started at `began`. When the phase `Rows` ends, the cursors move to the log
+    /// positions that the copied rows cover. This may take several commands: repeat the command until the response
+    /// shows the next phase. From feature level 2 on.
     EndCopyPhase { began: Timestamp, phase: CopyPhase },
-    /// Removes entries of a log up to this position although not every member has them; its last entry stays. Members
-    /// that need them copy the partition. Tombstones are kept until those members have them (trim-the-released). From
-    /// feature level 2 on. The response is `Response::Stable`.
+    /// Removes entries of a log up to this position even if some members have not applied them. The newest entry of the
+    /// log always stays. Members that need the removed entries must copy the partition. Tombstones are kept until those
+    /// members have them (trim-the-released). From feature level 2 on. The response is `Response::Stable`.
     CutLog { origin: DatacenterId, through: OriginCursor },
     /// Replaces rows that a comparison with another datacenter has found wrong. From feature level 2 on. The response
     /// is `Response::Done`.
     Correct { corrections: Vec<Correction> },
-    /// Records how far webhooks have received the events of this partition (events-wait-for-accept). From feature level
-    /// 2 on. The response is `Response::Done`.
+    /// Records up to which position each webhook has received the events of this partition (events-wait-for-accept).
+    /// From feature level 2 on. The response is `Response::Done`.
     MoveEvents { moves: Vec<EventMove> },
-    /// Every member has removed the old names of the objects with these stamps: drops their rows (`old_names`). From
-    /// feature level 2 on. The response is `Response::Done`.
+    /// Drops the `RenameRow`s with these stamps, after every member has removed the old names that they list (see the
+    /// module `old_names`). From feature level 2 on. The response is `Response::Done`.
     ForgetRenames { stamps: Vec<Stamp> },
 }
 
@@ -100,8 +102,9 @@ pub enum Command {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Correction {
     pub row: ComparedRow,
-    /// The time up to which this datacenter had settled tombstones when its row was compared. If the settled time has
-    /// advanced since, a missing row is not restored: it may have been deleted, and its tombstone removed.
+    /// This datacenter's settled time when the row was compared. Tombstones up to the settled time may be removed. If
+    /// the settled time has advanced since, a missing row is not restored: it may have been deleted, and its tombstone
+    /// removed.
     pub settled: Timestamp,
 }
 
@@ -127,9 +130,9 @@ pub enum Operation {
         body: ObjectBody,
         condition: Condition,
     },
-    /// Leaves a tombstone (null) or a delete marker (versioned, suspended), even if there is no object, because another
-    /// datacenter's write with a lower stamp may not have arrived yet. A conditional delete does nothing if there is no
-    /// object.
+    /// Writes a tombstone in the mode `Null`, and a delete marker in the other modes. It does so even if there is no
+    /// object, because another datacenter's write with a lower stamp may not have arrived yet. A conditional delete
+    /// does nothing if there is no object.
     Delete {
         bucket: BucketId,
         key: ObjectKey,
@@ -181,7 +184,7 @@ pub enum Operation {
         name: BucketName,
         bucket: BucketId,
     },
-    /// Catalog only: replaces all settings; those that differ count as changed.
+    /// Catalog only: replaces all settings except the home. Only the settings whose values differ get a new stamp.
     UpdateBucket {
         bucket: BucketId,
         settings: BucketSettings,
@@ -199,7 +202,7 @@ pub enum Operation {
         condition: Condition,
         bypass_governance: bool,
     },
-    /// Changes the annotations of a version (of the current one when none is named); its bytes stay.
+    /// Changes the annotations of a version, but not its bytes. If `version` is `None`, it changes the current version.
     Annotate {
         bucket: BucketId,
         key: ObjectKey,
@@ -207,7 +210,7 @@ pub enum Operation {
         change: Change,
         bypass_governance: bool,
     },
-    /// Catalog only: changes one setting, whatever the values of the others.
+    /// Catalog only: changes one setting and leaves the others as they are.
     ChangeBucket {
         bucket: BucketId,
         change: SettingChange,
@@ -236,8 +239,8 @@ pub enum Operation {
         original: Box<Original>,
         condition: Condition,
     },
-    /// Catalog only: writes the row of a datacenter; `apply` sets its stamp. `before` is the stamp of the row that it
-    /// replaces, `None` if there is none yet. From feature level 2 on.
+    /// Catalog only: writes the row of a datacenter; `apply` sets its stamp. `before` is the stamp of the row to be
+    /// replaced, or `None` if there is none yet. From feature level 2 on.
     ChangeDatacenter {
         row: Box<DatacenterRow>,
         before: Option<Stamp>,
@@ -257,8 +260,8 @@ pub enum Operation {
         trace: TraceContext,
         operation: Box<Operation>,
     },
-    /// Removes an imported version permanently while its bucket is being imported, and keeps a tombstone so that the
-    /// import does not restore it (import-yields). From feature level 2 on.
+    /// Removes a version permanently while its bucket is being imported, and keeps a tombstone so that the import does
+    /// not restore it (import-yields). From feature level 2 on.
     RemoveImported {
         bucket: BucketId,
         key: ObjectKey,
@@ -275,7 +278,8 @@ pub enum Operation {
         version: Stamp,
         to: ObjectKey,
     },
-    /// `TakeChunks` without old names. Only in raft logs that earlier builds have written.
+    /// The earlier form of `TakeChunks`, without `old_names`. It occurs only in raft logs that earlier builds have
+    /// written.
     TakeChunksV1 {
         bucket: BucketId,
         key: ObjectKey,
@@ -283,7 +287,8 @@ pub enum Operation {
         condition: Condition,
         name: LoanName,
     },
-    /// Returns whether the chunks of a loan were taken. If not, they can no longer be taken.
+    /// Returns whether the partition of the new key has taken the chunks of a loan. If it has not, it refuses to take
+    /// them from now on.
     DecideLoan {
         name: LoanName,
     },
@@ -366,7 +371,7 @@ pub enum Condition {
     Absent,
     /// `If-Match`; without quotes. `*` matches any object.
     Etag(String),
-    /// A delete with conditions beyond an ETag.
+    /// The conditions of a delete, which may check more than the ETag.
     Matches(Wanted),
 }
 
@@ -377,9 +382,10 @@ pub struct Wanted {
     pub etag: Option<String>,
     /// Bytes.
     pub size: Option<u64>,
-    /// To the second.
+    /// The modification time, in whole seconds since the Unix epoch.
     pub last_modified_unix_s: Option<u64>,
-    /// Matches exactly this write. In the removal of a version, it may also be the stamp of a delete marker.
+    /// Matches only the write with this stamp. When a specific version is removed, it may also be the stamp of a delete
+    /// marker.
     pub stamp: Option<Stamp>,
 }
 
@@ -403,7 +409,7 @@ pub enum Response {
     Stable {
         more: bool,
     },
-    /// The write freeze was not raised: too many attempts hold it.
+    /// The write freeze was not raised, because too many attempts already hold a freeze of this bucket.
     TooManyWriteFreezes,
     /// The current state of the partition's copy, and the reason why a part was refused.
     Copy {
@@ -447,14 +453,15 @@ pub enum Outcome {
     BucketDeleted,
     BucketUpdated,
     UserStored,
-    /// The stamp is not above the greatest applied one: propose again with a stamp above that (stamps-only-rise). This
-    /// outcome is not remembered.
+    /// The proposal's stamp is not above the greatest applied stamp. Propose it again with a timestamp greater than
+    /// `above` (stamps-only-rise). This outcome is not remembered.
     Restamp {
         above: Timestamp,
     },
     PreconditionFailed,
     NoSuchUpload,
-    /// No such part, another ETag, or a number outside 1..=10,000; 0 when no part was named.
+    /// The part with this number does not exist, its ETag does not match, or the number is outside 1..=10,000. The
+    /// number is 0 if the request listed no parts.
     InvalidPart(u16),
     InvalidPartOrder,
     PartTooSmall(u16),
@@ -463,10 +470,10 @@ pub enum Outcome {
     /// The bucket is deleted, or a later bucket has its name.
     BucketGone,
     NoSuchBucket,
-    /// More chunks or bytes than fit into a row or a log entry.
+    /// The object or part has too many chunks for one row, or the mutation is too large for a log entry.
     TooLarge,
-    /// The proposal was sent to the wrong group: a catalog operation to a partition or the reverse, or a stamp or an
-    /// upload of another datacenter.
+    /// The proposal was sent to the wrong raft group. For example, a catalog operation was sent to a partition of the
+    /// object index or the reverse, or the stamp or the upload belongs to another datacenter.
     Misdirected,
     UserRefused(UserRefusal),
     /// The version that was changed.
@@ -475,9 +482,9 @@ pub enum Outcome {
     },
     /// There is no object to change.
     NoSuchVersion,
-    /// A legal hold or a retention forbids it.
+    /// A legal hold or a retention forbids the operation.
     Locked,
-    /// Only another datacenter accepts the bucket's writes (home-takes-all-writes).
+    /// The bucket's home is another datacenter, and only the home accepts its writes (home-takes-all-writes).
     HomeElsewhere {
         home: DatacenterId,
     },
@@ -488,7 +495,8 @@ pub enum Outcome {
     DatacenterRefused(DatacenterRefusal),
     /// The partition is being copied from another datacenter, and may be missing rows. This outcome is not remembered.
     Incomplete,
-    /// `at` is the stamp that identifies the loan; `None`: the version is lent already.
+    /// `at` is the stamp that identifies the new loan. `None` means that the operation was refused, because the version
+    /// is already lent.
     Lent {
         at: Option<Stamp>,
     },
@@ -500,7 +508,8 @@ pub enum Outcome {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RemoteOutcome {
     Applied(Cursor),
-    /// The batch does not follow the cursor: a duplicate or a gap (entry-never-skipped).
+    /// The batch does not begin at the cursor: it is a duplicate, or entries before it are missing
+    /// (entry-never-skipped).
     Ignored(Cursor),
     /// The batch cannot be applied, and no part of it was applied. The stream is held and shows the reason
     /// (entry-never-skipped).
@@ -521,22 +530,24 @@ pub enum Mutation {
     },
     Bucket(BucketRow),
     User(UserRow),
-    /// The version with this stamp is removed permanently; a removed null version is an `Object` that is a tombstone.
+    /// Permanently removes the version with this stamp. The removal of a null version is logged as an `Object` with a
+    /// tombstone instead.
     Removed {
         bucket: BucketId,
         key: ObjectKey,
         version: Stamp,
     },
-    /// The whole row of a version whose annotations changed: it can be applied even if the write itself has not
-    /// arrived. Also the row that takes the place of a lost null version.
+    /// The whole row of a version whose annotations changed. It can be applied even if the version's write has not
+    /// arrived yet. This mutation also carries the row that replaces a lost null version.
     Annotated {
         bucket: BucketId,
         key: ObjectKey,
         row: Box<ObjectVersion>,
     },
     Group(GroupRow),
-    /// An `Object` with the id and modification time that it had at its source. With a tombstone, it is the removal of
-    /// an imported version, and the tombstone is kept.
+    /// An `Object` with the id and modification time that it had at its source. If `kind` is a tombstone, the mutation
+    /// removes a version during an import. If a client removed the version, the tombstone is kept so that the import
+    /// does not restore it.
     Imported {
         bucket: BucketId,
         key: ObjectKey,
@@ -567,7 +578,7 @@ pub enum Mutation {
 
 /// The newest known version of an encoded mutation.
 const MUTATION_VERSION: u8 = 1;
-/// Initial capacity, enough for most mutations, so that they are not moved while they grow.
+/// Initial capacity, enough for most mutations, so that encoding them needs no reallocation.
 const USUAL_LENGTH: usize = 256;
 
 /// The start of an encoded mutation, up to the kind of row that it writes.
@@ -576,7 +587,7 @@ enum Front<'m> {
     Object { _bucket: BucketId, _key: &'m str, _mode: VersionMode, kind: KindName },
 }
 
-/// The kinds of `VersionKind`, in its order.
+/// The variants of `VersionKind` without their fields, in the same order.
 #[derive(PartialEq, Eq, Deserialize)]
 enum KindName {
     Object,
@@ -596,7 +607,8 @@ pub enum MutationError {
 }
 
 impl Mutation {
-    /// Version byte, then postcard. The surrounding log entry has the checksum.
+    /// Encodes the mutation as a version byte, followed by its postcard encoding. The surrounding log entry has the
+    /// checksum.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(USUAL_LENGTH);
         bytes.push(MUTATION_VERSION);

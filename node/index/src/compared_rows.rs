@@ -1,9 +1,9 @@
 //! The rows that replication keeps equal in all datacenters, and the parts of them that are compared.
 //!
 //! Versions of objects, tombstones, buckets, users, groups and datacenters are compared. Uploads, conflicts, usage, the
-//! reclaim queue, logs and cursors belong to one datacenter. Only the parts of a row that replication defines are
-//! compared. Cursors that a datacenter has released, the position of a log entry and the location of a tombstone are
-//! ignored.
+//! reclaim queue, logs and cursors are local to each datacenter and are not compared. Within a row, only the fields
+//! that replication keeps equal are compared. The comparison ignores a row's cursors, which a datacenter may already
+//! have released, and the position of its log entry. It also ignores under which key a tombstone is stored.
 //!
 //! Invariants: datacenters that have applied the same entries have equal contents, in whatever order the entries
 //! arrived; `judge` reports no difference that a log entry in transit will remove.
@@ -47,12 +47,14 @@ pub(crate) enum Verdict {
     Equal,
     /// One of the datacenters has not yet applied a write that the other one shows.
     InFlight,
-    /// Contains the row that both datacenters should have; `None` if the two rows do not determine it.
+    /// The rows differ. Contains the row that both datacenters should have, or `None` if the two rows alone do not show
+    /// which one is right.
     Differs(Option<ComparedRow>),
 }
 
 impl ComparedRow {
-    /// `row` is the row's key; for a tombstone, it is the key of its object's row.
+    /// Decodes `value`, which is stored under the key `row`. For a tombstone, pass the key of its object's row, even if
+    /// the tombstone is stored separately.
     pub(crate) fn decode(row: &[u8], value: &[u8]) -> Result<Self, IndexError> {
         match row.first() {
             Some(b'o') => {
@@ -150,7 +152,8 @@ impl ComparedRow {
         Some(row).filter(|row| row.tombstone().is_none_or(|stamp| point.keeps_tombstone(stamp)))
     }
 
-    /// Both rows merged; `None` if they can't come from the same writes.
+    /// Merges both rows. Returns `None` if they contradict each other, for example if they have the same stamp but
+    /// different contents.
     fn join(&self, other: &Self) -> Option<Self> {
         let joined = |one: &Self, other: &Self| match (one, other) {
             (Self::Version { bucket, key, version }, Self::Version { version: incoming, .. }) => {
@@ -171,7 +174,7 @@ impl ComparedRow {
             }
             _ => None,
         };
-        // Rows of the same writes merge to the same row from both sides.
+        // Intact rows merge to the same result in either order. Different results mean that one row is wrong.
         let (one, other) = (joined(self, other)?, joined(other, self)?);
         (one.content() == other.content()).then_some(one)
     }
@@ -195,7 +198,8 @@ pub(crate) fn judge(
     (one, one_at): (Stored, &ReplicaPosition),
     (other, other_at): (Stored, &ReplicaPosition),
 ) -> Verdict {
-    // A settled tombstone equals a missing row, because either datacenter may already have removed it.
+    // A tombstone is settled if it is stamped at or below the `settled` time of either datacenter. It may then already
+    // have been removed, so it counts as equal to a missing row.
     let is_settled = |row: &ComparedRow| {
         row.tombstone().is_some_and(|stamp| stamp.timestamp <= one_at.settled.max(other_at.settled))
     };
@@ -222,19 +226,21 @@ pub(crate) fn judge(
     }
 }
 
-/// Judges a row that only the datacenter at `having` has.
+/// Judges a row that only one datacenter has. `having` is the position of that datacenter, and `missing` is the
+/// position of the other one.
 fn judge_missing(
     row: ComparedRow,
     having: &ReplicaPosition,
     missing: &ReplicaPosition,
     is_missing_in: impl Fn(&ComparedRow, &ReplicaPosition) -> bool,
 ) -> Verdict {
-    // The row may not have reached the other datacenter yet. Or that datacenter has applied a delete that has not
-    // arrived here, and has already removed the tombstone.
+    // The row may not have reached the other datacenter yet. Or that datacenter has applied a delete that has not yet
+    // reached the datacenter with the row, and has already removed the tombstone.
     if is_missing_in(&row, missing) || !having.has_settled_of(missing) {
         return Verdict::InFlight;
     }
-    // If a later delete was settled, its tombstone is gone, and the row alone does not show which datacenter is wrong.
+    // If the row is stamped at or below the other datacenter's `settled` time, that datacenter may have applied a later
+    // delete and removed its tombstone. The row alone then does not show which datacenter is wrong.
     let is_certain = match &row {
         ComparedRow::Version { version, .. } => version.stamp.timestamp > missing.settled,
         _ => true, // rows of the catalog are never removed

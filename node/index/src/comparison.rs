@@ -3,13 +3,14 @@
 //! The datacenter that compares reads its own rows in ranges and requests fingerprints of the same ranges from the
 //! other one. Each computes its fingerprints as of a comparison point that both have applied. A range that differs is
 //! divided, until few enough rows are left to be listed. The rows themselves then show whether a change is in transit,
-//! or which row is right (`compared_rows`). If the rows do not show that, the kept logs may (`logged`).
+//! or which row is right (`compared_rows`). If the rows are not sufficient, the retained replication logs are consulted
+//! (`logged`).
 //!
-//! [`Comparison`] makes the requests, and [`respond`] computes the replies. Both are pure: shells carry
-//! [`ComparisonRequest`] and [`ComparisonReply`] between them.
+//! [`Comparison`] makes the requests, and [`respond`] computes the replies. Neither uses the network: the callers
+//! transport [`ComparisonRequest`] and [`ComparisonReply`] between them.
 //!
-//! Invariants: requests and replies have a bounded size. If one side's snapshot is too old for the other datacenter,
-//! that costs another request, but never causes a false difference.
+//! Invariants: requests and replies have a bounded size. If one datacenter reads from a snapshot that is far behind the
+//! other, the comparison needs more requests, but it never reports a false difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,13 +37,15 @@ const ROWS_IN_RANGE: usize = 4096;
 const ROWS_IN_FINGERPRINT_MAX: u64 = 65_536;
 /// Most ranges in a request.
 const RANGES_MAX: usize = 64;
-/// Most rows that one reply lists, and their bytes; it lists at least one.
+/// The limits for the number of rows in one reply and for their total size. A single row is listed even if it exceeds
+/// the size limit.
 const ROWS_IN_REPLY_MAX: usize = 256;
 const ROW_BYTES_IN_REPLY_MAX: usize = 2 << 20;
-/// Most superseded rows that are read to reconstruct an earlier state of a partition. Beyond this limit, some rows are
-/// listed unnecessarily.
+/// Most superseded rows that are read to reconstruct an earlier state of a partition. Beyond this limit, the
+/// fingerprints of equal ranges may differ, and their rows are then listed unnecessarily.
 const SUPERSEDED_MAX: usize = 65_536;
-/// Most keys that are compared again, because a change to them was in transit.
+/// Most keys that are remembered for `Comparison::repeat`, because they were repaired or a change to them was in
+/// transit.
 const KEYS_AGAIN_MAX: usize = 256;
 
 const CORRECTIONS_VERSION: u8 = 1;
@@ -54,7 +57,7 @@ pub struct ComparisonRequest {
     pub(crate) wanted: Wanted,
 }
 
-/// The subject of a request.
+/// The data that a request wants: the fingerprints of some ranges, or the rows of one range.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Wanted {
     Fingerprints(Vec<KeyRange>),
@@ -129,10 +132,10 @@ pub struct Difference {
     pub settled_there: Timestamp,
 }
 
-/// The counts of a comparison so far.
+/// How many rows a comparison has processed so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Compared {
-    /// Rows of this datacenter.
+    /// The number of this datacenter's rows that were compared.
     pub rows: u64,
     /// Keys that could not be judged, because they changed each time they were compared.
     pub unsettled: u64,
@@ -143,11 +146,11 @@ pub struct Compared {
 pub struct Comparison<P: Plant> {
     machine: IndexMachine,
     plant: P,
-    /// The ranges that remain to be compared, the next one last.
+    /// The ranges that remain to be compared. This is a stack: the last element is compared next.
     ranges_left: Vec<KeyRange>,
-    /// Ranges that differ, the next one last.
+    /// The ranges that differ and must be divided or listed. This is also a stack.
     differing: Vec<KeyRange>,
-    /// The subject of the last request.
+    /// The request that is waiting for its reply.
     pending: Option<PendingRequest>,
     again: BTreeSet<Vec<u8>>,
     compared: Compared,
@@ -301,8 +304,9 @@ impl<P: Plant> Comparison<P> {
         Ok(Vec::new())
     }
 
-    /// Repeats the comparison of the keys that were repaired, or that changed while they were compared. Returns false
-    /// if there are none. Call it a few seconds later.
+    /// Schedules another comparison of the keys that were repaired, or that changed while they were compared. Returns
+    /// false if there are none. Otherwise the caller should wait a few seconds, so that changes in transit can arrive,
+    /// and then call `next` again.
     pub fn repeat(&mut self) -> bool {
         self.compared.unsettled = self.again.len() as u64;
         let keys = std::mem::take(&mut self.again).into_iter();
@@ -390,7 +394,8 @@ enum Place {
     Tombstones,
 }
 
-/// Visits the compared rows of a range that are in one place, each under the key of its object's row.
+/// Visits those compared rows of a range that are stored in `place`. A tombstone is passed to `visit` under the key of
+/// its object's row.
 fn visit_place(
     kv: &dyn KvRead,
     range: &KeyRange,
@@ -407,7 +412,7 @@ fn visit_place(
     }
 }
 
-/// Visits the compared rows of a range in both places, one after the other.
+/// Visits the compared rows of a range: first those under their own keys, then the separately stored tombstones.
 fn visit_rows(
     kv: &dyn KvRead,
     range: &KeyRange,

@@ -1,9 +1,10 @@
 //! Writes that lost a conflict and can still be restored (docs/adr/0224).
 //!
-//! The loser of a conflict is in the reclaim queue like every superseded version. Reclaim leaves it there for a week.
+//! The loser of a conflict is in the reclaim queue like every superseded version. Unlike other superseded versions, it
+//! is not reclaimed for a week.
 //!
-//! Invariants: no loser of a deleted key is kept; of the writes that one datacenter lost against the same winner, only
-//! the last is kept.
+//! Invariants: a loser is no longer kept once its key is deleted. If several writes of one datacenter lost against the
+//! same winner, only the last of them is kept.
 
 use meridian_types::{BucketId, ObjectKey, Stamp, Timestamp};
 
@@ -16,7 +17,7 @@ use crate::rows::{ConflictRow, LostWrite, ObjectVersion, ReclaimRow, VersionId};
 /// How long a loser is kept after the write that won: a week, in milliseconds.
 const LOSERS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
 
-/// The version with this stamp, if it lost a conflict and is still kept at `now`.
+/// Returns the version with the stamp `loser`, if it lost a conflict and is still kept at `now`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -1,5 +1,6 @@
-//! Several datacenters write, delete, retry, close, and exchange their logs in random batches: late, duplicated, with
-//! gaps, through relays. A model that records every mutation defines the expected state after each step and at the end.
+//! Several datacenters write and delete objects, retry requests and advance their closed timestamps. They exchange
+//! their logs in random batches, which may be late, duplicated, relayed by a third datacenter, or separated by gaps. A
+//! model that records every mutation defines the expected state after each step and at the end.
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 
@@ -139,7 +140,8 @@ impl World {
         assert_eq!(self.groups[group].kv, before, "seed {}: a retry changed something", self.seed);
     }
 
-    /// A source sends part of an origin's log after a cursor that the destination has, had, or never had.
+    /// `source` sends a batch of a random origin's log to a random destination. The batch usually follows the
+    /// destination's current cursor. Sometimes it follows the start of the log or the cursor of another datacenter.
     fn send(&mut self, source: usize) {
         let to = self.random.below(self.groups.len());
         let origin = self.random.below(self.groups.len());
@@ -196,7 +198,7 @@ impl World {
     }
 
     /// Each group shows, for each key, the greatest stamp that it has applied, and that stamp never decreases: no
-    /// visible delete is undone (C4).
+    /// visible delete is undone (C4 in docs/rules.md).
     fn check_shown(&mut self) {
         for (index, group) in self.groups.iter().enumerate() {
             for text in KEYS {
@@ -261,8 +263,9 @@ impl World {
         }
     }
 
-    /// A recorded loser was unknown to the winner's origin and vice versa (concurrency-without-clocks). If two
-    /// datacenters wrote once each to a key without knowing of each other, the loser is recorded.
+    /// Every recorded conflict is real: each of the two writes was made before its datacenter had applied the other one
+    /// (concurrency-without-clocks). If two datacenters wrote once each to a key without knowing of each other, the
+    /// loser is recorded.
     fn check_conflicts(&self, group: &Group) {
         let mut recorded = BTreeSet::new();
         for conflict in queries::conflicts(&group.kv, None, usize::MAX).unwrap() {

@@ -1,11 +1,13 @@
-//! The progress of a partition that is copied from another datacenter: one committed row, so that a new leader and a
-//! restarted node continue it.
+//! The progress of a full copy of a partition from another datacenter. The progress is stored in one committed row, so
+//! that a new leader or a restarted node can continue the copy.
 //!
 //! A copy merges rows (`apply::adopt`), and so it may read them from several views (snapshots of the source), one after
-//! the other. At the end, the cursors move to the lowest positions of these views. Newer writes that the rows of a
-//! later view already contain are applied again from the logs, which changes nothing (absence-is-merged).
+//! the other. At the end, the cursor of each log moves to the lowest position that any of these views had in that log.
+//! The rows of a later view may already contain writes after that position. Those writes are applied again from the
+//! logs, which changes nothing (absence-is-merged).
 //!
-//! Invariants: `after` only rises within a copy; `logs` holds no position above one of the views that were read.
+//! Invariants: `CopyRow::after` only increases within a copy; every view that was read covers all positions in
+//! `CopyRow::logs`.
 
 use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
@@ -18,7 +20,7 @@ use crate::kv::{KvRead, Step};
 use crate::queries::{cursors, decode, entry_stamp_at, log_head, read, scan};
 use crate::rows::{ReclaimRow, row};
 
-/// Why a datacenter copies the state of another one. Variants are numbered, so new ones are added at the end.
+/// Why a datacenter copies the state of another one. Variants are stored by their index, so add new ones at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CopyReason {
     /// The datacenter is new.
@@ -36,7 +38,7 @@ impl CopyReason {
         self == CopyReason::AwayTooLong
     }
 
-    /// For status screens and errors.
+    /// The reason as a text for status output and error messages.
     pub fn text(self) -> &'static str {
         match self {
             CopyReason::Joining => "this datacenter is new",
@@ -50,7 +52,7 @@ impl CopyReason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedLog {
     pub cursor: Cursor,
-    /// The stamp of the last entry; zero without one.
+    /// The timestamp of the last entry, or zero if the log has no entries.
     pub last: Timestamp,
 }
 
@@ -67,7 +69,7 @@ impl CopiedLog {
 /// The phase of a partition's copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CopyPhase {
-    /// Rows are merged. The cursors stay where they are.
+    /// Rows are being received and merged. The copy has not moved the cursors yet.
     Rows,
     /// The cursors have moved, and the logs deliver the writes that the copied rows do not contain.
     Logs,
@@ -78,14 +80,15 @@ pub enum CopyPhase {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRow {
     pub reason: CopyReason,
-    /// When the copy of the datacenter began: the same in all partitions, and greater for each later copy.
+    /// When the datacenter began this copy. The value is the same in all partitions, and is greater for each later
+    /// copy.
     pub began: Timestamp,
     pub phase: CopyPhase,
     /// The last key that was merged; empty before the first part, and `COPY_END` after the last one.
     pub after: Bytes,
     /// The log positions that every view read so far covers, by origin.
     pub logs: Vec<CopiedLog>,
-    /// Merged rows and their bytes.
+    /// The number of rows merged so far, and their total size in bytes.
     pub rows: u64,
     pub bytes: u64,
 }
@@ -105,13 +108,13 @@ impl CopyRow {
         self.phase == CopyPhase::Done
     }
 
-    /// Whether the partition must not serve requests, because something may be missing.
+    /// Whether the partition must not serve requests, because rows may still be missing.
     pub fn is_incomplete(&self) -> bool {
         self.phase != CopyPhase::Done && !self.reason.is_served_meanwhile()
     }
 
-    /// Whether the logs of other datacenters are not to be pulled yet, because the copied rows will contain most of
-    /// them.
+    /// Whether the partition must wait before it pulls the logs of other datacenters. The copied rows will already
+    /// contain most of the writes in those logs.
     pub fn delays_logs(&self) -> bool {
         self.phase == CopyPhase::Rows && !self.reason.is_served_meanwhile()
     }
@@ -132,7 +135,7 @@ pub struct CopiedRow {
 /// Rows of one view, in the order of their keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedPart {
-    /// Identifies the copy.
+    /// Identifies the copy that this part belongs to; see `CopyRow::began`.
     pub began: Timestamp,
     /// The key after which the part begins, and the last key that it covers.
     pub after: Bytes,
@@ -179,7 +182,7 @@ pub fn copy_row(kv: &dyn KvRead) -> Result<Option<CopyRow>, IndexError> {
 }
 
 /// The rows after the key `after` that another datacenter needs, as many as fit into `size_max` bytes, but at least
-/// one. The second value is the last key that they cover; `COPY_END` when nothing follows.
+/// one. The second value is the key of the last returned row, or `COPY_END` if no more rows follow.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -1,10 +1,11 @@
-//! The catalog's rows of datacenters: which ones the cluster has.
+//! The catalog rows that record which datacenters belong to the cluster.
 //!
-//! The datacenters that a cluster was founded with are listed in `node.toml`; each of them is a member while it has no
-//! row. Every change of membership writes a row, which reaches the other datacenters through the catalog's log.
+//! The datacenters that a cluster was founded with are listed in `node.toml`; each of them counts as a member until a
+//! row is written for it. Every change of membership writes a row, which reaches the other datacenters through the
+//! catalog's log.
 //!
-//! Invariants: ids are issued once (ids-issued-once), so a row is never removed; a forgotten datacenter stays
-//! forgotten; `merge_datacenter` is commutative, associative and idempotent (property tests).
+//! Invariants: a row is never removed, so that its id is never issued again (ids-issued-once); a forgotten datacenter
+//! stays forgotten; `merge_datacenter` is commutative, associative and idempotent (property tests).
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::rows::{Row, row};
 
-/// Most initial nodes that a row lists: enough to find one that responds. The cluster map lists all nodes.
+/// The maximum number of initial nodes that a row lists. Other datacenters only need to find one node that responds,
+/// because its cluster map then lists all nodes.
 pub const DATACENTER_NODES_MAX: usize = 128;
 
 /// Discriminants are on disk: never reuse one, add new ones at the end.
@@ -27,9 +29,9 @@ pub enum DatacenterState {
     Leaving,
     /// No longer part of the cluster, for ever: its identity is not accepted again (identity-by-certificate).
     Forgotten,
-    /// The datacenter will never return, and its identity is no longer accepted. The other datacenters must agree on
-    /// how much of its data they hold together, and then it becomes `Forgotten`. Until then it still counts for the
-    /// stable times, so nothing is released (`forgotten-leaves-last`).
+    /// The datacenter will never return, and its identity is no longer accepted. It becomes `Forgotten` when the other
+    /// datacenters have agreed on how much of its data has survived among them. Until then it still counts for the
+    /// stable times, so these do not advance and no tombstones or bytes are released (`forgotten-leaves-last`).
     Lost,
 }
 
@@ -99,7 +101,7 @@ pub struct DatacenterRow {
 }
 
 impl DatacenterRow {
-    /// The bytes of the row, which other datacenters request.
+    /// Encodes the row, so that it can be sent to another datacenter that requests it.
     pub fn encode(&self) -> Vec<u8> {
         self.to_record()
     }
@@ -130,7 +132,8 @@ pub enum DatacenterRefusal {
     Malformed,
 }
 
-/// Joins two rows of one datacenter: a forgotten one wins, then a lost one, then the one that was changed last.
+/// Merges two rows that describe the same datacenter. The state `Forgotten` wins over all others, and `Lost` wins over
+/// the remaining ones. Otherwise the row that was changed last wins.
 pub fn merge_datacenter(existing: Option<&DatacenterRow>, incoming: &DatacenterRow) -> DatacenterRow {
     let rank = |row: &DatacenterRow| (row.state == DatacenterState::Forgotten, !row.state.is_accepted(), row.changed);
     existing.filter(|existing| rank(existing) > rank(incoming)).unwrap_or(incoming).clone()
@@ -147,7 +150,7 @@ mod tests {
     use crate::rows::Row;
     use crate::testing::{dc, place, stamp};
 
-    /// A row is a function of its stamp, because stamps are unique.
+    /// Derives a row from its stamp. Real stamps are unique, so equal stamps must give equal rows.
     fn row_at(raw: u64, by: u8) -> DatacenterRow {
         let state = match raw * 3 + u64::from(by) {
             n if n % 7 == 0 => DatacenterState::Forgotten,
@@ -202,7 +205,8 @@ mod tests {
         assert_eq!(row.state, DatacenterState::Forgotten);
         let bytes = row.to_record();
         assert_eq!(bytes[..2], [RecordKind::DatacenterRow as u8, 1]);
-        // id, name, state, no nodes, forgotten at incarnation 1 with partition 3 at entry 2 of incarnation 0, stamp
+        // The fields are: id, name, state, no nodes, forgotten at incarnation 1 with partition 3 at entry 2 of
+        // incarnation 0, stamp
         assert_eq!(hex::encode(&bytes[2..bytes.len() - 4]), "040464632d6403000101010300020201");
     }
 }

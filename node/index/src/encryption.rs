@@ -1,6 +1,7 @@
 //! How an object is encrypted, as recorded in its row: the method, and the object's sealed (encrypted) data key.
 //!
-//! Opening the key requires a master key, which is never stored here. `meridian-object` seals and opens the keys.
+//! Decrypting the data key requires a master key, which is never stored here. The crate `meridian-object` encrypts and
+//! decrypts data keys.
 //!
 //! Invariants: these fields are written with the version and never change. A customer's key is never stored; the row
 //! holds only the data key that it seals.
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encryption {
     pub method: EncryptionMethod,
-    /// The data key, sealed for this bucket, key and method (docs/formats/sealed.md).
+    /// The sealed data key. It is bound to the object's bucket, the object's key and `method` (docs/formats/sealed.md).
     pub sealed_key: Vec<u8>,
 }
 
@@ -22,12 +23,13 @@ pub enum EncryptionMethod {
     Managed { version: u32 },
     /// SSE-KMS: a version of a named key.
     Kms {
-        /// As the client sent it.
+        /// The id of the named key, as the client sent it.
         key_id: String,
         version: u32,
-        /// The client's context, base64 of JSON.
+        /// The encryption context that the client sent: JSON, encoded as base64.
         context: Option<String>,
-        /// Returned to clients; it has no effect, because data keys are generated locally either way.
+        /// Whether the client requested an S3 Bucket Key. The flag is returned to clients but has no effect, because
+        /// data keys are generated locally either way.
         bucket_key: bool,
     },
     /// SSE-C: the key that the client sends with each request.

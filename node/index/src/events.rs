@@ -26,7 +26,7 @@ const ENTRIES_READ_MAX: usize = 4096;
 
 row!(DeliveryProgress, EventCursorRow, 1);
 
-/// One configuration of a bucket that sends events to a webhook.
+/// Identifies one notification configuration of a bucket. Each configuration sends events to a webhook.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EventTarget {
     pub bucket: BucketId,
@@ -77,11 +77,12 @@ pub struct ObjectEvent {
 pub struct EventPage {
     /// In the order of the log.
     pub events: Vec<ObjectEvent>,
-    /// Where reading began: the requested position, or the last removed entry.
+    /// The position after which reading began. This is the requested position, unless later entries were already
+    /// trimmed. It is then the last trimmed entry.
     pub after: OriginCursor,
     /// The last entry that was read.
     pub through: OriginCursor,
-    /// Entries that were removed before they were read.
+    /// The number of entries that were trimmed before they could be read.
     pub missed: u64,
 }
 
@@ -95,8 +96,8 @@ pub struct EventBacklog {
     pub oldest: Option<Timestamp>,
 }
 
-/// The `wanted` events after a position of this datacenter's log. Stops after `events_max` events or `ENTRIES_READ_MAX`
-/// log entries.
+/// Returns the events after a position of this datacenter's log for which `wanted` is true. Stops after `events_max`
+/// events or `ENTRIES_READ_MAX` log entries.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -179,7 +180,8 @@ pub(crate) struct EventHold {
 }
 
 impl EventHold {
-    /// `last` is the end of the log. `None`: there are no webhooks.
+    /// Reads the progress of all webhooks. `last` is the sequence of the log's last entry. Returns `None` if there are
+    /// no webhooks.
     pub(crate) fn read(kv: &dyn KvRead, last: Sequence) -> Result<Option<Self>, IndexError> {
         let received = event_progress(kv)?.into_iter().map(|(_, progress)| progress.through).min();
         let limit = Sequence(last.0.saturating_sub(EVENT_LOG_ENTRIES_MAX));
@@ -196,7 +198,7 @@ impl EventHold {
     }
 }
 
-/// The event of an entry; `None` for changes without an event, such as those of locks.
+/// The event of an entry; `None` for changes without an event, such as a change of an object's retention or legal hold.
 fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
     let stamp = entry.stamp;
     let event = |kind, bucket, key, version| {
@@ -228,7 +230,7 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             let written = event(EventKind::Written, bucket, key, VersionId::Null)?;
             Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
         }
-        // The old name of a renamed object.
+        // A rename is reported as a removal of the old name.
         Mutation::Moved { bucket, key, .. } => event(EventKind::Removed, bucket, key, VersionId::Null),
         Mutation::Annotated { bucket, key, row } => {
             let (kind, version) = (annotation_of(&row, stamp)?, row.version);
@@ -239,7 +241,8 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
     }
 }
 
-/// The kind of annotation that the change with this stamp has set.
+/// The event for the change of tags or of the ACL that has this stamp. Returns `None` if the change was of another
+/// kind.
 fn annotation_of(row: &ObjectVersion, stamp: Stamp) -> Option<EventKind> {
     let annotations = row.body()?.annotations.as_ref()?;
     if let Some(tags) = annotations.tags.as_ref().filter(|tags| tags.stamp == stamp) {

@@ -142,7 +142,7 @@ pub(crate) fn tombstone(object_row: &[u8]) -> Vec<u8> {
     join(b'z', &[&object_row[1..]])
 }
 
-/// The end of the tombstones of the object rows below `end`.
+/// Converts the exclusive end of a range of object rows to the end of the matching range of tombstones.
 pub(crate) fn tombstones_end(end: &[u8]) -> Vec<u8> {
     if end.starts_with(OBJECTS) { tombstone(end) } else { successor(b"z".to_vec()) }
 }
@@ -152,17 +152,17 @@ pub(crate) fn object_of_tombstone(row: &[u8]) -> Vec<u8> {
     join(b'o', &[&row[1..]])
 }
 
-/// The start of the rows of keys that start with `prefix`.
+/// The row key at which the objects with this prefix begin.
 pub(crate) fn objects_from(bucket: BucketId, prefix: &str) -> Vec<u8> {
     join(b'o', &[&bucket.0, prefix.as_bytes()])
 }
 
-/// The start of the rows of keys above `key`: after all rows of `key`.
+/// A row key that sorts after all rows of the object `key`, and before the rows of all greater object keys.
 pub(crate) fn objects_after(bucket: BucketId, key: &str) -> Vec<u8> {
     join(b'o', &[&bucket.0, key.as_bytes(), &[KEY_END + 1]])
 }
 
-/// The key text of an object row, and whether it is the null version's.
+/// Parses the key of an object row. Returns the object key, and whether the row holds the null version.
 pub(crate) fn parse_object(row: &[u8]) -> Option<(&str, bool)> {
     let rest = row.get(BUCKET_PREFIX_LENGTH..)?;
     let end = rest.iter().position(|byte| *byte == KEY_END)?;
@@ -281,7 +281,8 @@ pub(crate) fn reclaim_part(
     join(b'q', &[&stamp, &bucket.0, key.as_str().as_bytes(), &end, upload.as_bytes(), &number])
 }
 
-/// The marker of a tombstone whose log entry is gone.
+/// The key that marks a tombstone which no log entry refers to. Tombstones are normally released through their log
+/// entries; the marker ensures that this one is released too.
 pub(crate) fn due_tombstone(stamp: Stamp, object_row: &[u8]) -> Vec<u8> {
     join(b'T', &[&stamp.to_bytes(), object_row])
 }
@@ -300,7 +301,7 @@ pub(crate) fn parse_due_tombstone(row: &[u8]) -> Option<(Stamp, &[u8])> {
     Some((Stamp::from_bytes(*stamp).ok()?, object_row))
 }
 
-/// The start of the rows superseded above `through`.
+/// The key at which those rows of the reclaim queue begin whose successors are stamped above `through`.
 pub(crate) fn reclaim_behind(through: Timestamp) -> Vec<u8> {
     match through.raw().checked_add(1) {
         Some(next) => join(b'q', &[&next.to_be_bytes()]),
@@ -339,7 +340,7 @@ pub(crate) fn moved_at(at: Stamp, moved: &[u8]) -> Vec<u8> {
     join(b'N', &[&at.to_bytes(), moved])
 }
 
-/// The stamp and the key of the `moved` row, parsed from a row of `moved_at`.
+/// Parses a key that `moved_at` built. Returns the stamp of the move and the key of the `moved` row.
 pub(crate) fn parse_moved_at(row: &[u8]) -> Option<(Stamp, &[u8])> {
     let (stamp, moved) = row.get(1..)?.split_first_chunk::<{ Stamp::LENGTH }>()?;
     Some((Stamp::from_bytes(*stamp).ok()?, moved))
@@ -355,12 +356,12 @@ pub(crate) fn decision(lent: Stamp, from: PartitionId) -> Vec<u8> {
     join(b'A', &[&lent.to_bytes(), &from.0.to_be_bytes()])
 }
 
-/// The start of the decisions about loans above `through`.
+/// The key at which the decisions about loans that are stamped above `through` begin.
 pub(crate) fn decisions_behind(through: Timestamp) -> Vec<u8> {
     join(b'A', &[&through.raw().saturating_add(1).to_be_bytes()])
 }
 
-/// The old names of the object that a rename has written with this stamp.
+/// The key of the row that lists the old names of a renamed object. `stamp` is the object's stamp under its new name.
 pub(crate) fn rename(stamp: Stamp) -> Vec<u8> {
     join(b'R', &[&[stamp.datacenter.get()], &stamp.timestamp.raw().to_be_bytes()])
 }

@@ -1,7 +1,7 @@
 //! A small ordered key-value trait, the storage of every state machine: RocksDB in a node, an ordered map in
 //! simulation. Keys and values are bytes and are ordered bytewise; a value is read as a whole.
 //!
-//! The trait has no transactions: an apply reads through an [`Overlay`], which collects the writes, and the owner
+//! The trait has no transactions: an apply reads through an [`Overlay`], which collects the writes, and the caller
 //! commits them as one atomic batch together with `last_applied`.
 //!
 //! Invariants: a scan visits each key of its range at most once and in order; an overlay returns its own writes, and
@@ -22,8 +22,8 @@ pub struct KvError(pub String);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     Next,
-    /// Continue at the first key at or above this one; in a reverse scan at the last key at or below it. A key that the
-    /// scan has already passed is the same as `Next`.
+    /// Continue at the first key at or above this one; in a reverse scan at the last key at or below it. If the scan
+    /// has already passed this key, the step has the same effect as `Next`.
     Seek(Vec<u8>),
     Stop,
 }
@@ -157,7 +157,8 @@ impl<'w, 'v, 'f> Merging<'w, 'v, 'f> {
         }
     }
 
-    /// The next step of the base's scan after `key`. It follows the visitor's last seek or stop.
+    /// How the scan of the base continues after `key`. If the visitor has requested a seek or a stop, that request is
+    /// passed on.
     fn step_after(&self, key: &[u8]) -> Step {
         match &self.target {
             _ if self.stopped => Step::Stop,

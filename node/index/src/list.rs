@@ -22,11 +22,13 @@ use crate::queries::scan;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListQuery {
     pub prefix: String,
-    /// Keys that contain it after the prefix are rolled up into one common prefix. Empty is the same as none.
+    /// Keys that contain the delimiter after the prefix are rolled up into common prefixes. An empty delimiter is the
+    /// same as `None`.
     pub delimiter: Option<String>,
     /// Exclusive: only keys and common prefixes above it are listed.
     pub after: Option<String>,
-    /// Most entries and common prefixes together. Zero gives an empty page that is not truncated.
+    /// The maximum number of items in the page, counting both entries and common prefixes. Zero gives an empty page
+    /// that is not truncated.
     pub limit: usize,
 }
 
@@ -36,7 +38,7 @@ pub struct ListPage {
     /// Boxed, because a page of a thousand entries is moved several times.
     pub entries: Vec<Box<ListedObject>>,
     pub common_prefixes: Vec<String>,
-    /// More items follow after the greatest of entries and common prefixes.
+    /// True if more entries or common prefixes follow after this page.
     pub truncated: bool,
 }
 
@@ -84,7 +86,7 @@ pub fn list_planted(
 }
 
 /// Lists a bucket with versions: the current version of a key is either its null version or its newest other version.
-/// These are the first rows of the key.
+/// The rows of these two versions sort first among the rows of the key.
 fn list_versioned<P: Plant>(
     kv: &dyn KvRead,
     start: &[u8],
@@ -152,7 +154,7 @@ struct Current {
 }
 
 enum CurrentKind {
-    /// Already includes the key.
+    /// The complete entry of the listing, including the object's key.
     Object(Box<ListedObject>),
     DeleteMarker,
     Tombstone,
@@ -189,7 +191,7 @@ struct Listing<'q, P: Plant> {
 }
 
 impl<P: Plant> Listing<'_, P> {
-    /// The start of the rows of items above `after`.
+    /// The row key at which the scan starts, if the page begins after the item `after`.
     fn start_after(&self, after: &str) -> Vec<u8> {
         match common_prefix(self.prefix, self.delimiter, after) {
             Some(common_prefix) => self.behind(common_prefix),

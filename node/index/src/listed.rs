@@ -1,11 +1,11 @@
 //! Decodes only those fields of an object's row that listings return.
 //!
-//! A page of a thousand keys reads more than a thousand rows, and decoding them completely is most of its cost. This
-//! module therefore mirrors the durable form of `ObjectVersion` up to the last field that a listing returns: unused
-//! fields are skipped in place, and the fields after the last one are not read.
+//! A page of a thousand keys reads more than a thousand rows, and decoding them completely would be most of its cost.
+//! The types of this module therefore repeat the stored layout of `ObjectVersion` up to the last field that a listing
+//! returns: unused fields are skipped in place, and the fields after the last one are not read.
 //!
-//! Invariants: the checksum of the whole row is still verified; the layout is that of `rows` (a property test compares
-//! the two for any row).
+//! Invariants: the checksum of the whole row is still verified; the layout matches the types in `rows` (a property test
+//! decodes random rows in both ways and compares the results).
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -41,8 +41,8 @@ pub struct ListedObject {
 }
 
 impl ListedObject {
-    /// Whether the object was imported; see `ObjectVersion::is_imported`. Only an imported object has a modification
-    /// time that differs from its stamp.
+    /// Whether the object was imported; see `ObjectVersion::is_imported`. This tests whether the modification time
+    /// differs from the stamp. That is also true of a row that replaces a lost version (see `lost_versions`).
     pub fn is_imported(&self) -> bool {
         self.modified_ms != self.stamp.timestamp.unix_ms()
     }

@@ -4,8 +4,8 @@
 //! A log is chained by hashes, and every datacenter has the same entries, so the entries can be trusted. Entries that
 //! every datacenter has applied are trimmed after a while. Their rows can then no longer be reconstructed.
 //!
-//! Invariants: a row is only confirmed if the logs of all datacenters reach back to its write, because a later delete
-//! would otherwise be missed; the number of entries that are read is limited.
+//! Invariants: a row that only one datacenter has is confirmed only if the retained logs of all datacenters reach back
+//! to its write, because a later delete could otherwise be missed; the number of entries that are read is limited.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ pub(crate) fn logged_row(
         _ => None,
     };
     let row = match (version_of(one), version_of(other)) {
-        // Both datacenters have a row of the same write.
+        // Both datacenters have a row of the same write, but the contents differ. The log entry shows what was written.
         (Some((bucket, key, version)), Some((_, _, second))) => {
             let written = match written(kv, (bucket, &key), &version)? {
                 None => written(kv, (bucket, &key), &second)?,
@@ -59,7 +59,7 @@ pub(crate) fn logged_row(
     Ok(row.map(|(bucket, key, version)| ComparedRow::Version { bucket, key, version: Box::new(version) }))
 }
 
-/// The version as its log entry wrote it.
+/// Returns the version as its log entry wrote it, or `None` if that entry is not in the retained log.
 fn written(
     kv: &dyn KvRead,
     (bucket, key): (BucketId, &ObjectKey),
@@ -74,7 +74,8 @@ fn written(
         .filter(|found| (found.stamp, found.version) == (version.stamp, version.version)))
 }
 
-/// The last change of the row that a version is in: the version itself, or a later one.
+/// Like `newest_kept`, but returns `None` unless the retained logs of all datacenters reach back to the write of
+/// `version`.
 fn last_change(
     kv: &dyn KvRead,
     own: DatacenterId,
@@ -89,7 +90,7 @@ fn last_change(
     newest_kept(kv, own, (bucket, key), version)
 }
 
-/// The datacenters whose logs are here.
+/// The datacenters whose logs this partition stores, including `own`.
 fn origins(kv: &dyn KvRead, own: DatacenterId) -> Result<BTreeSet<DatacenterId>, IndexError> {
     Ok(queries::cursors(kv)?.into_iter().map(|cursor| cursor.position.origin).chain([own]).collect())
 }
@@ -145,8 +146,8 @@ fn reaches_back_to(
     })
 }
 
-/// The kept entries of a log that are stamped above a time: `[start, end)`. Reads a few entries, however long the log
-/// is.
+/// The key range `[start, end)` of the retained log entries that are stamped above `time`. A binary search finds the
+/// start, so only a few entries are read.
 pub(crate) fn log_above(
     kv: &dyn KvRead,
     origin: DatacenterId,
@@ -205,13 +206,13 @@ pub(crate) fn entry(row: &[u8], value: &[u8]) -> Result<LogEntry, IndexError> {
     LogEntry::decode(encoded).map_err(|error| IndexError::row(row, error))
 }
 
-/// The version that an entry writes, with its bucket and key; `None` in the catalog.
+/// The version that an entry writes, with its bucket and key. Returns `None` for an entry of the catalog.
 pub(crate) fn version_in(entry: LogEntry) -> Option<(BucketId, ObjectKey, ObjectVersion)> {
     let mutation = Mutation::decode(&entry.mutation).ok()?;
     version_of(entry, mutation)
 }
 
-/// As `version_in`, with the mutation of the entry.
+/// Like `version_in`, for a caller that has already decoded the entry's mutation.
 pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketId, ObjectKey, ObjectVersion)> {
     let (stamp, origin) = (entry.stamp, entry.cursor());
     let new =
@@ -227,7 +228,7 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
         Mutation::Removed { bucket, key, version } => {
             Some((bucket, key, new(VersionId::Stamp(version), None, VersionKind::Tombstone)))
         }
-        // The whole row of a version whose annotations changed.
+        // These mutations contain the whole row.
         Mutation::Annotated { bucket, key, row } | Mutation::Moved { bucket, key, row, .. } => {
             Some((bucket, key, *row))
         }

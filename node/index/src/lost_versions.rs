@@ -20,14 +20,15 @@ use crate::queries::{collect, decode, scan};
 use crate::reclaim::{ReclaimName, Reclaimable};
 use crate::rows::{ObjectVersion, Original, ReclaimRow, VersionId, VersionKind};
 
-/// The reserved datacenter id in the stamps of rows that replace lost versions. It is the greatest id, so such a stamp
-/// is above the lost write and below every write with a later timestamp.
+/// The reserved datacenter id in the stamps of rows that replace lost versions. Such a stamp has the timestamp of the
+/// lost write. Because this id is the greatest, the stamp sorts above the lost write and below every write with a later
+/// timestamp.
 pub const FALL_BACK_DATACENTER: u8 = DatacenterId::MAX;
 
 /// Most superseded versions of a key that are examined for a fall-back.
 const SUPERSEDED_MAX: usize = 1024;
 
-/// A version that is not complete anywhere.
+/// A version with at least one chunk that no datacenter has any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostVersion {
     pub bucket: BucketId,
@@ -85,12 +86,14 @@ fn is_complete(version: &ObjectVersion, is_lost: &dyn Fn(&ChunkRef) -> bool) -> 
     version.body().is_none_or(|body| !body.chunks.iter().any(is_lost))
 }
 
-/// Whether a queued version has given its chunks to its successor, because its request was applied twice.
+/// Whether a version in the reclaim queue was stored without its chunks. This happens when a request is applied twice:
+/// both versions have the same chunks, and only the successor keeps them.
 fn is_without_chunks(version: &ObjectVersion) -> bool {
     version.body().is_some_and(|body| body.size > 0 && body.chunks.is_empty())
 }
 
-/// The newest complete version that the null version stamped `lost` has superseded, directly or not.
+/// Finds the version that a key falls back to. `lost` is the stamp of the key's lost null version. The result is the
+/// newest complete version that it has superseded, directly or indirectly.
 fn fall_back_of(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -149,8 +152,9 @@ pub(crate) fn superseded_by(
     Ok(found)
 }
 
-/// The row that replaces a null version whose bytes were lost. Its stamp is directly above that of the lost write. So
-/// every later write wins against it without a conflict, even a write that has not arrived here yet.
+/// The row that replaces a null version whose bytes were lost. It has the contents of `returned`, the version that the
+/// key falls back to. If `returned` is `None`, it is a tombstone. Its stamp is directly above the stamp of the lost
+/// write. So every later write wins against it without a conflict, even a write that has not arrived here yet.
 pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>) -> ObjectVersion {
     let kind = returned.map_or(VersionKind::Tombstone, |returned| returned.kind.clone());
     let original = returned.filter(|returned| returned.kind.is_visible()).map(|returned| {
@@ -186,7 +190,7 @@ mod tests {
     use crate::rows::VersionMode;
     use crate::testing::{BUCKET, Group, delete, key, put, put_in};
 
-    /// The chunks with these numbers are lost (`testing::chunk`).
+    /// Returns an `is_lost` function that is true for the chunks that `testing::chunk` builds from these numbers.
     fn losing(numbers: &[u64]) -> impl Fn(&ChunkRef) -> bool + use<> {
         let numbers = numbers.to_vec();
         move |chunk: &ChunkRef| numbers.contains(&(chunk.end_offset - (17 << 30)))

@@ -12,7 +12,7 @@ use crate::error::IndexError;
 use crate::kv::{KvError, Overlay};
 
 /// How many request outcomes a partition remembers (retry-under-request-id). At 5,000 mutations a second in one
-/// partition this covers 13 s. Retries of a proposal with an unknown outcome end sooner.
+/// partition this covers 13 s. A proposal with an unknown outcome is retried for less time than that.
 pub const REQUESTS_REMEMBERED_MAX: u64 = 65_536;
 /// How many outcomes of completed uploads a partition remembers (upload-has-one-datacenter).
 pub const UPLOADS_REMEMBERED_MAX: u64 = 65_536;
@@ -24,8 +24,8 @@ pub trait Machine: Send + Sync + 'static {
     /// Applies one committed command: reads and writes through `view` and returns the encoded response. The caller
     /// commits the view's writes together with `last_applied`, or, on an error, none of them.
     ///
-    /// # Errors
-    /// Damage or a failed store; the group stops. Input from a client or a peer never causes it.
+    /// # Errors `MachineError` when data is damaged or the store fails. The group then stops. Input from a client or a
+    /// peer never causes an error.
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError>;
 }
 

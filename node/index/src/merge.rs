@@ -22,15 +22,15 @@ pub enum Merge {
     Existing {
         concurrent: bool,
     },
-    /// The same write; the incoming row has nothing new.
+    /// Both rows come from the same write, and the incoming row adds nothing.
     Same,
-    /// The same write, with the annotations of both.
+    /// Both rows come from the same write. Contains the row with the annotations of both (later changes such as tags).
     Joined(Box<ObjectVersion>),
 }
 
-/// Merges a row with the existing one: the greater stamp wins, and ties go to the greater datacenter. Rows with the
-/// same stamp are one write, whose annotations are joined. Two deletes never count as a conflict, because nothing was
-/// lost.
+/// Merges a row with the existing one: the greater stamp wins. If the timestamps are equal, the greater datacenter id
+/// wins. Rows with the same stamp are one write, whose annotations are joined. Two deletes never count as a conflict,
+/// because nothing was lost.
 ///
 /// A client's write or delete always wins over an imported row, regardless of stamps (import-yields), because the
 /// import can't see concurrent writes in other datacenters. Losing an imported row is never a conflict: the import's
@@ -73,8 +73,8 @@ fn join_annotations(existing: &ObjectVersion, incoming: &ObjectVersion) -> Merge
     Merge::Joined(Box::new(row))
 }
 
-/// Whether the winner's origin did not know the loser (concurrency-without-clocks). Mutations of one origin are ordered
-/// by its log.
+/// Whether the winning write was made before its datacenter had applied the losing write (concurrency-without-clocks).
+/// Two writes of one datacenter are never concurrent, because its log orders them.
 fn were_concurrent(winner: (Stamp, &CursorVector), loser: (Stamp, OriginCursor)) -> bool {
     winner.0.datacenter != loser.0.datacenter && is_concurrent(winner.1, loser.0.datacenter, loser.1)
 }
@@ -83,9 +83,10 @@ fn were_concurrent(winner: (Stamp, &CursorVector), loser: (Stamp, OriginCursor))
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BucketMerge {
     pub merged: StoredBucket,
-    /// The row of a concurrent creation whose owner was discarded, with the stamp of the winner.
+    /// Set if two owners created the bucket concurrently. Contains the stamp of the creation that won, and the row of
+    /// the creation that lost.
     pub lost: Option<(Stamp, BucketRow)>,
-    /// In the order of their names.
+    /// The discarded changes of settings, ordered by the name of the setting.
     pub lost_settings: Vec<LostSetting>,
 }
 
@@ -97,9 +98,10 @@ pub struct LostSetting {
     pub loser: Stamp,
 }
 
-/// Merges two rows of one bucket name (bucket-id-from-name). The row with more completed deletions wins. With equal
-/// counts, an active bucket wins over the deletion before it. Concurrent creates with equal counts become one bucket.
-/// Its owner is the first creator, and each setting has the value with the greatest stamp.
+/// Merges two rows of one bucket name (bucket-id-from-name). The row with more completed deletions wins. If the counts
+/// are equal, an active row wins over a deleted one, because it was created after that deletion. Buckets that were
+/// created concurrently and have equal counts become one bucket. Its owner is the first creator, and each setting has
+/// the value with the greatest stamp.
 pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) -> BucketMerge {
     let whole = |stored: &StoredBucket| BucketMerge { merged: stored.clone(), lost: None, lost_settings: Vec::new() };
     let Some(existing) = existing else { return whole(incoming) };
@@ -161,7 +163,7 @@ pub fn merge_user(existing: Option<&UserRow>, incoming: &UserRow) -> UserRow {
     merged
 }
 
-/// Merges two rows of one group, like those of a user.
+/// Merges two rows of one group. The greater stamp wins for the state and for each policy.
 pub fn merge_group(existing: Option<&GroupRow>, incoming: &GroupRow) -> GroupRow {
     let mut merged = incoming.clone();
     let Some(existing) = existing else { return merged };

@@ -2,7 +2,8 @@
 //!
 //! A chunk belongs to one row, and its bytes are deleted when that row is reclaimed (reclaim-after-all-members). The
 //! old and the new key may be in different partitions, which commit separately. So the old partition lends the chunks.
-//! The new partition takes them, which decides the outcome. The old partition then ends the loan:
+//! The new partition takes them; once that is committed, the rename has succeeded. The old partition then ends the
+//! loan:
 //!
 //! ```text
 //!   old partition                        new partition
@@ -15,9 +16,9 @@
 //!
 //! At each moment at least one of the names shows the whole object; between the last two steps both do, as POSIX allows
 //! for rename. During that time the old name no longer owns the bytes: they are deleted when the new name is deleted.
-//! If the coordinator fails, any node ends the loan: `DecideLoan` returns the decision of the new partition. If there
-//! is none yet, it decides "not taken", so that a late `TakeChunks` is refused (`one-owner-after-a-move`,
-//! docs/rules.md).
+//! If the node that coordinates the rename fails, any other node can end the loan: `DecideLoan` returns the decision of
+//! the new partition. If there is none yet, it decides "not taken", so that a late `TakeChunks` is refused
+//! (`one-owner-after-a-move`, docs/rules.md).
 //!
 //! Loans and decisions exist only in the datacenter that renames. If that datacenter is lost, the others complete its
 //! renames from the old names in the log (`old_names`).
@@ -50,7 +51,7 @@ pub struct LoanRow {
     pub chunks: Vec<ChunkRef>,
 }
 
-/// The chunks of this version belong to another key.
+/// A mark that a version was renamed, so that its chunks now belong to another key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovedRow {
     /// The stamp of the entry that ended the loan.
@@ -61,12 +62,13 @@ pub struct MovedRow {
 /// Whether a partition has taken the chunks that were lent to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DecisionRow {
-    /// The stamp of the object under its new key; `None`: the chunks can no longer be taken.
+    /// The stamp of the object under its new key. `None` means that the chunks were not taken, and can no longer be
+    /// taken.
     pub taken: Option<Stamp>,
 }
 
-/// How long a decision is kept after the horizon (see `reclaim::horizon`) has passed it. A loan can still be ended if
-/// the old key's partition was unavailable for this long.
+/// How long a decision is kept after the horizon (see `reclaim::horizon`) has passed it. The old key's partition needs
+/// the decision to end the loan, so it may be unavailable for up to this long.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
 row!(LoanRow, LoanRow, 1);
@@ -83,9 +85,9 @@ pub struct LoanName {
 /// The decision about a loan, made by the partition of the new key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LoanDecision {
-    /// The new key has the chunks, by the write with this stamp.
+    /// The new key has taken the chunks. Contains the stamp of the write that took them.
     Taken(Stamp),
-    /// The old key keeps them: they can't be taken any more.
+    /// The old key keeps the chunks. The new key can no longer take them.
     NotTaken,
     /// The loan is so old that its decision is no longer kept. The loan stays open, and none of its bytes are deleted.
     Forgotten,

@@ -1,4 +1,5 @@
-//! Finds the objects whose bytes are in given needles, to report which objects are lost with a damaged needle.
+//! Finds the objects whose bytes are in given needles. This is used to report which objects are affected by a damaged
+//! needle.
 //!
 //! No index maps a needle to its object, so this reads every object of a partition. It is for rare reports only.
 
@@ -23,8 +24,7 @@ pub struct NeedleOwner {
 
 /// The owners of these needles in one partition, at most `limit`.
 ///
-/// # Errors
-/// The errors of the store.
+/// # Errors `IndexError` when the store fails. Damaged rows are skipped.
 pub fn needle_owners(
     kv: &dyn KvRead,
     needles: &BTreeSet<(VolumeId, NeedleKey)>,

@@ -4,13 +4,13 @@
 //! datacenter that renames is lost, the others may have the new name without the removal of the old one. Two names then
 //! have the same bytes, and deleting one of them would damage the other.
 //!
-//! So the entry of the new name lists the old ones, and each datacenter keeps this list in a [`RenameRow`]. It checks
-//! that the old names are removed, removes those that are left (`Operation::RemoveOldName`), and then drops the row
-//! (`Command::ForgetRenames`). An object that is renamed again inherits the list, because the entry of the intermediate
-//! name may be lost too.
+//! To prevent this, the log entry of the new name lists the old names, and each datacenter keeps this list in a
+//! [`RenameRow`]. The datacenter checks whether the old names have been removed, removes those that are left
+//! (`Operation::RemoveOldName`), and then drops the row (`Command::ForgetRenames`). An object that is renamed again
+//! inherits the list, because the entry of the intermediate name may be lost too.
 //!
 //! The opposite can also happen: the surviving datacenters have the removal of the old name, but not the new name. When
-//! the lost datacenter is forgotten (`dc forget`), each removed name that no open rename lists is restored
+//! the lost datacenter is forgotten (`dc forget`), each removed name that no `RenameRow` lists is restored
 //! (`Operation::restore_old_name`).
 //!
 //! Invariants (`one-owner-after-a-move`, docs/rules.md): a version is renamed only by the datacenter and log
@@ -29,8 +29,8 @@ use crate::moves::MovedRow;
 use crate::queries::{collect, decode, read, state};
 use crate::rows::{ObjectVersion, VersionId, row};
 
-/// Most old names of an object. An object that is renamed more often while another datacenter is unreachable is copied
-/// instead.
+/// Most old names of an object. Old names accumulate while another datacenter is unreachable. At this limit, a further
+/// rename copies the object instead.
 const OLD_NAMES_MAX: usize = 16;
 
 /// A version whose chunks belong to another key of its bucket.
@@ -48,7 +48,7 @@ pub struct RenameRow {
     /// The incarnation of the log that contains the new name.
     pub incarnation: Incarnation,
     pub bucket: BucketId,
-    /// The oldest first.
+    /// The earlier names of the object, oldest first.
     pub old_names: Vec<OldName>,
     pub chunks: Vec<ChunkRef>,
 }
@@ -63,8 +63,9 @@ pub struct OpenRename {
     pub row: RenameRow,
 }
 
-/// The old names that the object gets if datacenter `own` renames this version of `key`. `None` if it has to be copied:
-/// another datacenter or an earlier incarnation wrote it, or it has too many old names.
+/// The old names that the object gets if datacenter `own` renames this version of `key`. Returns `None` if the version
+/// has to be copied instead. That is the case if it is not a null version with a body, if another datacenter or an
+/// earlier incarnation wrote it, if its chunks are in another datacenter's volumes, or if it has too many old names.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -129,7 +130,7 @@ pub fn open_renames(
     })
 }
 
-/// Whether a datacenter has open renames from before this incarnation.
+/// Whether datacenter `origin` has open renames that it logged in an incarnation before `incarnation`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -138,7 +139,8 @@ pub fn has_renames_before(kv: &dyn KvRead, origin: DatacenterId, incarnation: In
     Ok(first.first().is_some_and(|rename| rename.row.incarnation < incarnation))
 }
 
-/// The stamp of the entry that removed an old name; `kv` is the partition of that name. `None` if there is none here.
+/// The stamp of the entry that removed an old name; `kv` is the partition of that name. Returns `None` if this
+/// datacenter has no record of the removal.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.

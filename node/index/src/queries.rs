@@ -1,7 +1,7 @@
 //! Reads of a partition and of the catalog. LIST is in `list`.
 //!
-//! All functions take a view that must not change during the call; the caller ensures that it is recent enough (read
-//! index). Invariants: nothing here writes; a damaged row is an error, never treated as missing.
+//! All functions take a view that must not change during the call; the caller ensures that it is recent enough, using
+//! raft's read index. Invariants: nothing here writes; a damaged row is an error, never treated as missing.
 
 use std::borrow::Borrow;
 
@@ -138,8 +138,8 @@ pub(crate) fn has_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, In
     Ok(kv.get(&keys::versions_marker(bucket))?.is_some())
 }
 
-/// The newest version of a key except the null one and removed ones. If the bucket never had versions, this costs one
-/// look-up.
+/// The newest version of a key, ignoring the null version and removed versions. If the bucket never had versions, this
+/// costs one look-up.
 pub(crate) fn newest_version(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -148,7 +148,7 @@ pub(crate) fn newest_version(
     newest_version_without(kv, bucket, key, VersionId::Null)
 }
 
-/// Like `newest_version`, as if this version was removed too.
+/// Like `newest_version`, but also ignores the version `removed`.
 pub(crate) fn newest_version_without(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -191,7 +191,7 @@ pub fn object_version(
     Ok(version_row(kv, bucket, key, version)?.filter(|row| row.kind != VersionKind::Tombstone))
 }
 
-/// An imported version that exists, by the id that it had at its source.
+/// Looks up an imported version by the id that it had at its source. Returns `None` if the version was removed.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -233,7 +233,8 @@ pub fn imported_row(
     }
 }
 
-/// The imported versions of a key that were last modified at this time, with the tombstones of removed ones.
+/// The imported versions of a key that were last modified at `modified_ms`. For versions that were removed, the result
+/// contains their tombstones.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -252,8 +253,8 @@ pub fn imported_at(
     Ok(found)
 }
 
-/// The original ids of the imported versions of a key that clients have removed during the import; `null` for the null
-/// version.
+/// The original ids of the imported versions of a key that clients have removed during the import. The null version is
+/// returned as the text `null`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -293,8 +294,8 @@ pub fn object_row(kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey) -> Result<
     Ok(current(null_version(kv, bucket, key)?, newest_version(kv, bucket, key)?))
 }
 
-/// Whether a bucket is empty and may be deleted: no object, no version and no delete marker. Tombstones and uploads do
-/// not count (S3).
+/// Whether a bucket is empty and may be deleted: no object, no version and no delete marker. Tombstones do not count.
+/// As in S3, uploads in progress do not count either.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -383,7 +384,8 @@ pub fn bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option<BucketRow>, I
     Ok(stored_bucket(kv, name)?.map(|stored| stored.row))
 }
 
-/// The row of the bucket with this id, unless a later bucket has its name. The bucket may be deleted.
+/// The row of the bucket with this id, even if the bucket is deleted. Returns `None` if a newer bucket has reused the
+/// name.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -419,8 +421,8 @@ pub fn user(kv: &dyn KvRead, name: &str) -> Result<Option<UserRow>, IndexError> 
     Ok(user_row(kv, name)?.filter(UserRow::is_active))
 }
 
-/// The active user that has an access key. If two datacenters concurrently gave one key to two users, every datacenter
-/// returns the first of them by name.
+/// The active user that has an access key. If two datacenters concurrently gave the same access key to two users, every
+/// datacenter returns the user whose name sorts first.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -557,8 +559,8 @@ pub(crate) fn trimmed(kv: &dyn KvRead, origin: DatacenterId) -> Result<Option<Cu
     read(kv, &keys::log_trimmed(origin))
 }
 
-/// The rows of an origin's log that are kept: `[start, end)`. The start is known, so that no scan has to skip over
-/// removed rows.
+/// The key range `[start, end)` of the entries that are kept in an origin's log. The range starts after the last
+/// trimmed entry, so that a scan does not have to skip over deleted rows.
 pub(crate) fn kept_log(kv: &dyn KvRead, origin: DatacenterId) -> Result<(Vec<u8>, Vec<u8>), IndexError> {
     let (start, end) = keys::log_of(origin);
     let trimmed = trimmed(kv, origin)?.map(|Cursor { position, .. }| position);
@@ -566,8 +568,9 @@ pub(crate) fn kept_log(kv: &dyn KvRead, origin: DatacenterId) -> Result<(Vec<u8>
     Ok((kept.unwrap_or(start), end))
 }
 
-/// Encoded `LogEntry` records of an origin, starting at (incarnation, from) and including later incarnations: at most
-/// `entries_max`, and as many as fit into `bytes_max`, but at least one.
+/// Returns encoded `LogEntry` records of an origin. Reading starts at sequence `from` of `incarnation`, and continues
+/// into later incarnations. The result has at most `entries_max` entries and `bytes_max` bytes, but the first entry is
+/// returned even if it is larger.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -651,7 +654,7 @@ pub fn cursors(kv: &dyn KvRead) -> Result<Vec<Cursor>, IndexError> {
     collect(kv, keys::CURSORS, &end, usize::MAX, |row, value| decode(row, value).map(Some))
 }
 
-/// Up to `limit` recorded losers with stamps above `after`, in the order of their stamps.
+/// Up to `limit` conflicts whose losing write is stamped above `after`, ordered by that stamp.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

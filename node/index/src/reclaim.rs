@@ -24,10 +24,11 @@ use crate::moves::{LoanRow, MovedRow, chunks_elsewhere, has_moves, loan};
 use crate::queries::{collect, decode, read, scan, stable, stable_row, state, trimmed};
 use crate::rows::{ObjectVersion, Part, ReclaimRow, VersionId};
 
-/// Versions of one key written within this time of each other may come from one request whose outcome was forgotten.
+/// If the partition no longer remembers the outcome of a request, a retry applies the request again. Versions of one
+/// key that were written within this time of each other may come from such a request, and then share their chunks.
 const RETRIES_MS_MAX: u64 = 60_000;
 
-/// What a row of the reclaim queue was before it was superseded.
+/// Identifies the version or part that a row of the reclaim queue holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Superseded {
     /// A version with this stamp.
@@ -116,8 +117,8 @@ pub fn reclaimable_planted(plant: impl Plant, kv: &dyn KvRead, limit: usize) -> 
 }
 
 /// Like `reclaimable`, but starts after a row, and returns only rows whose successors are stamped at or below
-/// `through`. Omits versions that are lent to another key, or were renamed after `through`: their chunks may be used
-/// again.
+/// `through`. Omits versions that are lent to another key or were renamed after `through`, because such a rename may
+/// still be undone (see `moves` and `old_names`).
 ///
 /// # Errors
 /// As `reclaimable`.
@@ -201,7 +202,7 @@ impl<'v> LiveChunks<'v> {
     }
 }
 
-/// The chunks of the rows that may come from the same request as a reclaimable one.
+/// The chunks of those live rows that may have been written by the same request as `found`.
 fn chunks_under_key(kv: &dyn KvRead, found: &Reclaimable) -> Result<Vec<ChunkRef>, IndexError> {
     let mut chunks = Vec::new();
     match &found.row {
@@ -250,8 +251,8 @@ pub fn horizon(kv: &dyn KvRead) -> Result<Timestamp, IndexError> {
     Ok(Timestamp::from_raw(u64::from_be_bytes(raw)))
 }
 
-/// Visits the chunk references of all rows of a partition: of objects and their versions, of parts, of the reclaim
-/// queue, and of renamed objects. Reads most of the partition's state.
+/// Visits the chunk references of all rows of a partition: objects and their versions, parts, the reclaim queue, and
+/// the loans and marks of renames. Reads most of the partition's state.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -347,7 +348,7 @@ pub fn trimmed_count(kv: &dyn KvRead, own: DatacenterId) -> Result<u64, IndexErr
     origins.map(|origin| Ok(trimmed(kv, origin)?.map_or(0, |cursor| cursor.position.sequence.0))).sum()
 }
 
-/// Whether a log has enough entries between the last trimmed one and `through` for a command.
+/// Whether enough entries lie between the last trimmed one and `through` to justify a `Command::TrimLog`.
 fn is_trim_due(trimmed: Option<Cursor>, through: OriginCursor) -> bool {
     let last = trimmed.map_or(0, |cursor| cursor.position.sequence.0);
     through.sequence.0.saturating_sub(last) >= ENTRIES_TRIMMED_MAX as u64 / 2

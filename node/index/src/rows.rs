@@ -1,5 +1,5 @@
-//! The rows of a partition: object versions, parts and uploads, recorded losers, superseded rows, write freezes, and
-//! the state of the partition itself. The catalog's rows are in `catalog_rows`, the keys in `keys`.
+//! The rows of a partition: object versions, parts and uploads, conflicts, superseded rows, write freezes, and the
+//! state of the partition itself. The catalog's rows are in `catalog_rows`, the keys in `keys`.
 //!
 //! These are plain values with their durable form; `merge` decides which row wins, and `apply` changes rows.
 //! docs/formats/object-rows.md describes the layouts.
@@ -97,8 +97,8 @@ pub struct Part {
     pub checksums: Vec<Checksum>,
 }
 
-/// Whether a mutation replaces the null version or adds a version with its own id. Entries contain it, so that `apply`
-/// does not depend on the catalog (entry-never-skipped).
+/// Whether a mutation replaces the null version or adds a version with its own id. Each log entry contains the mode, so
+/// that `apply` does not depend on the catalog (entry-never-skipped).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VersionMode {
     Null,
@@ -130,12 +130,14 @@ pub enum VersionId {
 }
 
 impl VersionId {
-    /// Whether an import assigned the version's place. No write has such a stamp.
+    /// Whether this is the id of an imported version. Such ids are below the stamps of all writes (see
+    /// `imported_place`).
     pub fn is_imported(self) -> bool {
         matches!(self, VersionId::Stamp(place) if place.timestamp < IMPORTED_PLACES_END)
     }
 
-    /// The stamp in the id; the null version has none, because its stamp changes.
+    /// The stamp in the id. The id of the null version contains no stamp, because it stays the same when the version is
+    /// overwritten.
     pub fn stamp(self) -> Option<Stamp> {
         match self {
             VersionId::Null => None,
@@ -229,13 +231,13 @@ impl Original {
 pub struct ObjectVersion {
     pub stamp: Stamp,
     pub version: VersionId,
-    /// Set only for an imported version.
+    /// Set for an imported version, and for an object that replaces a lost version (see `lost_versions`).
     pub original: Option<Box<Original>>,
     pub kind: VersionKind,
     /// The position of its entry in the log of `stamp.datacenter`.
     pub origin: OriginCursor,
-    /// The positions that its origin's partition had applied from the other datacenters; used to detect concurrency
-    /// (concurrency-without-clocks).
+    /// How far the writing datacenter had applied the logs of the other datacenters in this partition, at the time of
+    /// the write. It is used to detect concurrent writes (concurrency-without-clocks).
     pub cursors: CursorVector,
 }
 
@@ -246,16 +248,17 @@ impl ObjectVersion {
         original.unwrap_or_else(|| self.stamp.timestamp.unix_ms())
     }
 
-    /// Its place among the versions of its key: the greatest one is the newest. The places of imported versions are
-    /// below those of all versions that are written here (import-yields).
+    /// The version's sort position among the versions of its key. The version with the greatest place is the newest.
+    /// Imported versions sort below all versions that clients have written to Meridian (import-yields).
     pub fn place(&self) -> Stamp {
         let original = self.original.as_ref().and_then(|original| original.modified_ms);
         place_of(self.stamp, self.version, original)
     }
 
     /// Whether an import wrote or removed this version, and no client has changed it since (import-yields). A tombstone
-    /// counts only if the import withdrew the version; any other tombstone is a client's delete. A row that replaces a
-    /// lost version (see `lost_versions`) never counts, because it stands for a write.
+    /// counts only if the import removed the version because the source no longer has it; any other tombstone is a
+    /// client's delete. A row that replaces a lost version (see `lost_versions`) never counts, because it stands for a
+    /// write.
     pub fn is_imported(&self) -> bool {
         let is_fall_back = self.stamp.datacenter.get() == FALL_BACK_DATACENTER;
         let original = self.original.as_ref().filter(|_| !is_fall_back);
@@ -284,8 +287,8 @@ impl ObjectVersion {
     }
 }
 
-/// `ObjectVersion::place` from its parts. The row key of a null version contains no place, so the place of an imported
-/// null version follows from its original time.
+/// Computes `ObjectVersion::place` from the fields that it depends on. The row key of a null version contains no place,
+/// so the place of an imported null version follows from its original time.
 pub(crate) fn place_of(stamp: Stamp, version: VersionId, original_ms: Option<u64>) -> Stamp {
     match (version, original_ms) {
         (VersionId::Stamp(place), _) => place,
@@ -294,7 +297,8 @@ pub(crate) fn place_of(stamp: Stamp, version: VersionId, original_ms: Option<u64
     }
 }
 
-/// Distinguishes versions of one key that were written in one millisecond.
+/// The number of bits for the rank in an imported place. The rank orders versions of one key that were written in the
+/// same millisecond.
 const RANK_BITS: u32 = 14;
 /// The greatest modification time that a place can encode, in the year 2109.
 const PLACED_MS_MAX: u64 = (1 << 42) - 1;
@@ -358,7 +362,7 @@ impl<'de> Deserialize<'de> for ObjectVersion {
     }
 }
 
-/// A multipart upload in progress. It exists in the datacenter that its id names, and in no log
+/// A multipart upload in progress. It exists only in the datacenter that its id names, and is not replicated
 /// (upload-has-one-datacenter).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadRow {
@@ -402,7 +406,8 @@ pub enum ConflictRow {
         loser: Stamp,
         lost: LostWrite,
     },
-    /// The owner of a concurrent creation that was discarded (bucket-id-from-name).
+    /// Two owners created the bucket concurrently, and `lost` is the row of the creation that was discarded
+    /// (bucket-id-from-name).
     Bucket {
         name: BucketName,
         winner: Stamp,
@@ -440,7 +445,7 @@ pub enum LostWrite {
     Delete,
 }
 
-/// One attempt to delete a bucket or to move its home, by the datacenter that coordinates it.
+/// Identifies one attempt to delete a bucket or to move its home. `datacenter` coordinates the attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WriteFreezeAttempt {
     pub datacenter: DatacenterId,
@@ -468,7 +473,8 @@ pub struct WriteFreezeRow {
     pub home: Option<BucketHome>,
 }
 
-/// The stable times committed here, and how far the rows of each log are released by them.
+/// The stable times that this partition has committed, and how far each log has been released. An entry is released
+/// when every member has applied it, so that its tombstone can be removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StableRow {
     pub times: StableTimes,
@@ -479,7 +485,8 @@ pub struct StableRow {
 /// A partition's own state: one row, rewritten by each apply that changes anything.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionState {
-    /// The greatest applied stamp, local, merged or closed: a local mutation must be above it (stamps-only-rise).
+    /// The greatest timestamp that this partition has applied, whether from a local mutation, a merged one or a closed
+    /// timestamp. A new local mutation must be stamped above it (stamps-only-rise).
     pub greatest: Timestamp,
     /// No later entry of this datacenter will be stamped at or below it.
     pub closed: Timestamp,
@@ -490,12 +497,14 @@ pub struct PartitionState {
     /// The incarnation and hash of the last local entry, whose sequence is the one before `next`.
     pub head_incarnation: Incarnation,
     pub head: EntryHash,
-    /// How far the other datacenters' logs are applied here; mutations include it (concurrency-without-clocks).
+    /// How far the other datacenters' logs are applied here. Each local mutation records these positions
+    /// (concurrency-without-clocks).
     pub cursors: CursorVector,
-    /// Number of requests remembered so far: determines the next slot of their ring (retry-under-request-id).
+    /// Number of request outcomes remembered so far. The outcomes are kept in a ring buffer, and this number determines
+    /// its next slot (retry-under-request-id).
     pub requests: u64,
-    /// Number of completed uploads remembered so far: determines the next slot of their ring
-    /// (upload-has-one-datacenter).
+    /// Number of completed uploads remembered so far. They have their own ring buffer, and this number determines its
+    /// next slot (upload-has-one-datacenter).
     pub completions: u64,
     /// Number of conflict rows.
     pub conflicts: u64,
@@ -503,7 +512,7 @@ pub struct PartitionState {
     pub write_freezes: u32,
     /// Number of buckets that hold versions here; if it is 0, an apply does not have to read any.
     pub versioned_buckets: u32,
-    /// Number of tombstones in rows.
+    /// Number of tombstones that the partition stores.
     pub tombstones: u64,
     /// The partition is being copied from another datacenter and is missing rows. The flag saves each apply from
     /// reading the `CopyRow`. It is not serialized as a field, but encoded in the record's version byte.

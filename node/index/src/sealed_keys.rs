@@ -24,8 +24,8 @@ pub struct SealedObjects {
     pub example: Option<(BucketId, ObjectKey)>,
 }
 
-/// Counts the objects, uploads and superseded versions whose sealed data key is `wanted`. SSE-C objects are skipped,
-/// because a client's key seals their data keys.
+/// Counts the objects, uploads and superseded versions for whose sealed data key `wanted` returns true. SSE-C objects
+/// are skipped, because a client's key seals their data keys.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -1,8 +1,9 @@
 //! Usage: how many objects, versions and parts each bucket stores in a partition, and their bytes.
 //!
 //! `apply` changes the counts in the same write set as the rows that they count. A partition that an earlier release
-//! wrote has no counts: `Command::CountUsage` counts its rows in steps, in the order of their keys, while clients
-//! write. A change of a row in the counted part updates the counts. Any other row is counted when the steps reach it.
+//! wrote has no counts. `Command::CountUsage` then counts its rows in steps, in the order of their keys, while clients
+//! continue to write. If a row that was already counted changes, the counts are updated. Any other row is counted when
+//! a step reaches it.
 //!
 //! Invariant: the stored counts always match the rows in the counted part (usage-equals-rows). `miscounted` checks
 //! this.
@@ -57,7 +58,7 @@ impl std::ops::Sub for Stored {
 pub struct Usage {
     /// The objects that clients see without naming a version.
     pub objects: Stored,
-    /// All versions, including these objects.
+    /// All versions, including the current ones that `objects` counts.
     pub versions: Stored,
     /// Parts of uploads that are not completed.
     pub parts: Stored,
@@ -128,8 +129,8 @@ pub fn usage(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> {
     Ok(rows.into_iter().collect())
 }
 
-/// Reads up to `rows_max` rows from `start` on, and counts those whose keys `counts` accepts. Returns the key after the
-/// last row that was read.
+/// Reads up to `rows_max` rows from `start` on, and counts those whose keys `counts` accepts. Returns the usage of each
+/// bucket, and the key at which counting continues.
 pub(crate) fn count_rows(
     kv: &dyn KvRead,
     start: &[u8],
@@ -167,8 +168,8 @@ pub(crate) fn count_rows(
     Ok((found, below))
 }
 
-/// A bucket whose counts differ from its rows: the stored counts, and the counts computed from the rows. For tests and
-/// the simulation, because it reads all rows.
+/// Finds a bucket whose stored counts do not match its rows. Returns the bucket, the stored counts, and the counts
+/// computed from the rows. This reads all rows, so it is meant only for tests and the simulation.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

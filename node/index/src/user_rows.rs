@@ -1,13 +1,14 @@
 //! The catalog's rows of users and groups.
 //!
 //! A user is a set of registers: the profile, and each access key, policy, attachment and membership. A register is a
-//! value with the stamp of its last change. Two rows merge register by register, so keys created concurrently in two
-//! datacenters are both kept. The users, groups, roles and policies that an account creates with the IAM API are rows
-//! of the same form, distinguished by `MemberKind`. Such a row is stored under its unique id, so renaming does not move
-//! it.
+//! value with the stamp of its last change. Two rows merge register by register, so access keys created concurrently in
+//! two datacenters are both kept. The users, groups, roles and policies that an account creates with the IAM API are
+//! rows of the same form, distinguished by `MemberKind`. Such a row is stored under its unique id, so renaming does not
+//! move it.
 //!
 //! Invariants: a row is never removed, because a merge could not distinguish a removed row from one that has not
-//! arrived yet; secrets are stored only as sealed by the gateway, and never appear in `Debug` output.
+//! arrived yet; secrets are stored only after the gateway has sealed (encrypted) them, and never appear in `Debug`
+//! output.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::rows::row;
 
-/// Most registers of one kind (keys, policies, memberships) in a row, removed ones included.
+/// Most registers of one kind (access keys, policies, memberships) in a row, removed ones included.
 pub const REGISTERS_MAX: usize = 256;
 
 /// Sealed key material. `Debug` prints dots.
@@ -65,7 +66,7 @@ pub struct AccessKey {
 pub enum UserState {
     #[default]
     Active,
-    /// The row is kept: a missing row does not mean a deletion.
+    /// The user or group is deleted. Its row is kept, because a missing row could also be one that has not arrived yet.
     Deleted,
 }
 
@@ -74,9 +75,9 @@ pub enum UserState {
 pub enum MemberKind {
     #[default]
     User,
-    /// A group of an account. It has policies and no keys. Its members list its id in their `groups`.
+    /// A group of an account. It has policies and no access keys. Its members list its id in their `groups`.
     Group,
-    /// A role of an account. Callers that its trust policy allows may assume it.
+    /// A role of an account. Its trust policy defines who may assume it.
     Role,
     /// A policy that an account manages.
     Policy,
@@ -104,7 +105,7 @@ pub struct Profile {
     pub description: Option<String>,
     /// The trust policy of a role, the document of a managed policy, or the quota of an account.
     pub document: Option<String>,
-    /// The longest duration of a role's sessions; 0 for others.
+    /// The maximum duration of a role's sessions, in seconds. It is 0 if the row is not a role.
     pub session_s_max: u32,
 }
 
@@ -120,7 +121,7 @@ impl Profile {
     }
 }
 
-/// A user. For each register the greater stamp wins; `updated` is the greatest of them.
+/// A user. For each register the greater stamp wins; `updated` is the greatest stamp of all registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserRow {
     pub name: String,
@@ -167,13 +168,13 @@ impl GroupRow {
 /// A change of one user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserChange {
-    /// Refused while an active user has the name, the id or the e-mail. If a deleted user had the same name, its keys
-    /// and policies are removed.
+    /// Refused while an active user has the name, the id or the e-mail. If a deleted user had the same name, its access
+    /// keys and policies are removed.
     Create {
         profile: Profile,
         access_key: Option<(String, AccessKey)>,
     },
-    /// Keeps the id, the state and the creation time.
+    /// Replaces the profile, except for the id, the state and the creation time.
     Profile(Profile),
     /// Refused while another user has the access key.
     PutAccessKey {

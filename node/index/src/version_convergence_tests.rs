@@ -38,7 +38,7 @@ struct Model {
     removed: BTreeSet<(&'static str, Stamp)>,
     /// The last write or delete of each null version.
     null: BTreeMap<&'static str, Stamp>,
-    /// The last tag of each write: when it was set, and its value.
+    /// For each written version, the stamp and the value of the last tag that was set on it.
     tags: BTreeMap<(&'static str, Stamp), (Stamp, u64)>,
     /// The latest date until which each write is retained in compliance mode, in Unix milliseconds.
     compliance: BTreeMap<(&'static str, Stamp), u64>,

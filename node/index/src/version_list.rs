@@ -1,8 +1,8 @@
 //! Lists all versions in one partition, ordered by key bytes and then newest first. The null version is sorted among
 //! the others by `ObjectVersion::place`. Delete markers are listed; removed versions are not.
 //!
-//! Invariants: at most one version of a key is its latest, and a read without a version id finds that one; a common
-//! prefix is listed for any version under it, and the scan then seeks past it.
+//! Invariants: at most one version of a key is marked as the latest, and a read without a version id finds that
+//! version; a common prefix is listed if any version is under it, and the scan then seeks past it.
 
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
@@ -17,12 +17,15 @@ use crate::rows::{ObjectVersion, Row, VersionKind};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VersionListQuery {
     pub prefix: String,
-    /// Keys that contain it after the prefix are rolled up into one common prefix. Empty is the same as none.
+    /// Keys that contain the delimiter after the prefix are rolled up into common prefixes. An empty delimiter is the
+    /// same as `None`.
     pub delimiter: Option<String>,
-    /// Exclusive: only keys and common prefixes above it are listed. If a place is given, the versions of the same key
-    /// below that place are listed too.
+    /// The marker after which the page starts: a key, and optionally the place of one of its versions. Only keys and
+    /// common prefixes above the marker's key are listed. If a place is given, the older versions of the marker's key
+    /// are listed too.
     pub after: Option<(String, Option<Stamp>)>,
-    /// Most versions and common prefixes together. Zero gives an empty page that is not truncated.
+    /// The maximum number of items in the page, counting both versions and common prefixes. Zero gives an empty page
+    /// that is not truncated.
     pub limit: usize,
 }
 
@@ -40,7 +43,7 @@ pub struct ListedVersion {
 pub struct VersionListPage {
     pub versions: Vec<ListedVersion>,
     pub common_prefixes: Vec<String>,
-    /// More items follow after the greatest of versions and common prefixes.
+    /// True if more versions or common prefixes follow after this page.
     pub truncated: bool,
 }
 
@@ -81,7 +84,7 @@ struct Listing<'q> {
     bucket: BucketId,
     query: &'q VersionListQuery,
     delimiter: Option<&'q str>,
-    /// The key whose latest version has been listed, or precedes the page.
+    /// The last key whose latest version has already been listed, on this page or an earlier one.
     latest: Option<String>,
     /// A null version that was read but is not listed yet, because newer versions of its key may follow.
     null: Option<(String, ObjectVersion)>,
@@ -90,7 +93,8 @@ struct Listing<'q> {
 
 impl Listing<'_> {
     /// The row at which the scan starts. If the page starts within a key, the scan starts after the marker's version.
-    /// That skips the row of the null version, so it is read here unless an earlier page has listed it.
+    /// That skips the row of the null version, which sorts first. So this function reads the null version and keeps it
+    /// for listing, unless an earlier page has listed it.
     fn start(&mut self, kv: &dyn KvRead) -> Result<Option<Vec<u8>>, IndexError> {
         let Some((after, stamp)) = &self.query.after else { return Ok(None) };
         if let Some(prefix) = common_prefix(&self.query.prefix, self.delimiter, after) {

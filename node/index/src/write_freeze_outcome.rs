@@ -3,8 +3,9 @@
 //!
 //! A write freeze blocks a bucket's mutations during such an attempt. The coordinator may have died, so a datacenter
 //! checks the outcome before it lifts an abandoned freeze. Invariants: an attempt freezes the bucket in the catalog
-//! first, and only once. It commits only while it holds that freeze. So if a view of the catalog no longer shows the
-//! freeze, the view contains everything that the attempt will ever commit.
+//! before it does so in any partition, and it freezes it there only once. It commits its change only while it holds the
+//! freeze in the catalog. So if a view of the catalog no longer shows the freeze, the view contains everything that the
+//! attempt will ever commit.
 
 use meridian_types::BucketId;
 
@@ -62,7 +63,7 @@ pub fn is_deleted(catalog: &dyn KvRead, id: BucketId) -> Result<bool, IndexError
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteFreezePage {
     pub write_freezes: Vec<(BucketId, Vec<WriteFreezeAttempt>)>,
-    /// The `after` of the next page; `None`: this was the last one.
+    /// The value to pass as `after` for the next page, or `None` if this is the last page.
     pub next: Option<BucketId>,
 }
 
@@ -99,8 +100,9 @@ pub fn open_write_freezes(
     Ok(WriteFreezePage { write_freezes, next })
 }
 
-/// Buckets after `after` whose write freezes are held by attempts, found by a scan of all write freeze rows. Partitions
-/// written by older versions have no `OPEN_WRITE_FREEZES` index until a write freeze is next raised or lifted.
+/// Buckets after `after` whose write freezes are held by attempts, found by a scan of all write freeze rows. This scan
+/// is needed for partitions that older releases wrote, because they have no `OPEN_WRITE_FREEZES` index until a write
+/// freeze is next raised or lifted.
 pub(crate) fn held_write_freezes(
     kv: &dyn KvRead,
     after: Option<BucketId>,

@@ -1,8 +1,9 @@
 //! Advances the closed timestamps of this node's partitions, so that idle partitions do not appear to lag. A closed
 //! timestamp is a promise that no later mutation is stamped at or below it.
 //!
-//! All partitions are closed in the same tick and at the same timestamp, so they share one disk sync. Other modules
-//! close timestamps on demand (`Meta::close`), for volume data (`volume`) and for the volume registry (`control`).
+//! All partitions are closed in the same tick and at the same timestamp, so they share one disk sync. `Meta::close` and
+//! `Meta::close_all` close partitions on demand. Volumes and the volume registry have closed timestamps of their own,
+//! which `meridian-volume` and `meridian-control` maintain.
 //!
 //! Invariants: ticks are at least `closed_interval_ms` apart. After activity, the next tick comes within that interval.
 //! Without activity, it comes within `closed_interval_idle_ms`.
@@ -26,7 +27,7 @@ pub(crate) struct Closing {
 }
 
 impl Closing {
-    /// Runs until `stop` is set or its sender is gone.
+    /// Runs until `stop` is set or its sender is dropped.
     pub(crate) async fn run(self) {
         let mut stop = self.stop.clone();
         tokio::select! {
@@ -52,8 +53,7 @@ impl Closing {
             return;
         }
         match self.clock.next_waiting().await {
-            // A partition that cannot be closed now is closed at the next tick; until then its watermark does not
-            // advance.
+            // If closing a partition fails, the next tick tries again. Until then, its watermark does not advance.
             Ok(at) => {
                 let closes = serving.iter().map(|slot| slot.close_here(at));
                 for error in futures::future::join_all(closes).await.into_iter().filter_map(Result::err) {

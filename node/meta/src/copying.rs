@@ -1,5 +1,5 @@
-//! Full copies of partitions from other datacenters, and the truncation of logs that some members still need
-//! (absence-is-merged, trim-the-released).
+//! Commands that make a full copy of a partition from another datacenter, and that truncate a replication log although
+//! some datacenters still need its entries (absence-is-merged, trim-the-released).
 //!
 //! Invariant: each batch of copied rows is merged by one committed command, which also records the progress of the
 //! copy.
@@ -12,8 +12,8 @@ use crate::proposer::EntryCommand;
 use crate::{Meta, MetaError};
 
 impl Meta {
-    /// Begins to copy a partition, whichever node leads it. A copy in progress for the same reason is continued, unless
-    /// `again` is set.
+    /// Starts a full copy of a partition. The call is forwarded if another node leads the partition. If a copy with the
+    /// same `reason` is already in progress, that copy continues, unless `again` is set.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -27,8 +27,8 @@ impl Meta {
         self.slot(partition)?.start_copy(reason, began, again).await
     }
 
-    /// Merges rows of another datacenter, in a partition that this node leads. Returns the progress of the copy, and
-    /// the reason if the rows were refused.
+    /// Merges rows that were copied from another datacenter into a partition that this node leads. Returns the progress
+    /// of the copy. If the rows were refused, it also returns the reason.
     ///
     /// # Errors
     /// As `apply_remote`.
@@ -40,7 +40,8 @@ impl Meta {
         self.copy_command(partition, Command::Adopt(Box::new(part))).await
     }
 
-    /// Ends a phase of a copy, in a partition that this node leads. Repeat the call while the phase stays the same.
+    /// Ends a phase of a copy, in a partition that this node leads. This can take several calls: repeat the call until
+    /// the returned row shows another phase.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -53,8 +54,9 @@ impl Meta {
         Ok(self.copy_command(partition, Command::EndCopyPhase { began, phase }).await?.0)
     }
 
-    /// Removes log entries in a partition that this node leads, although some members still need them. Those members
-    /// will need a full copy of the partition. Returns true if more entries remain to be removed: repeat the call.
+    /// Removes log entries in a partition that this node leads, although some datacenters still need them. Those
+    /// datacenters will need a full copy of the partition. Returns true if more entries remain to be removed: repeat
+    /// the call.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.

@@ -1,4 +1,4 @@
-//! Errors between a gateway and a partition. Each variant implies what the caller may do next.
+//! Errors that a partition returns to its callers. The variant determines whether and how the caller may retry.
 
 use meridian_types::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -14,16 +14,16 @@ pub enum MetaError {
     NotLeader { partition: PartitionId, leader: Option<NodeId> },
     #[error("partition {partition} is not available: {reason}")]
     Unavailable { partition: PartitionId, reason: String },
-    /// The proposal may be committed already or later (retry-under-request-id).
+    /// The proposal may already be committed, or may still be committed later (retry-under-request-id).
     #[error("partition {partition}: the outcome of the proposal is unknown")]
     Unknown { partition: PartitionId },
     #[error("partition {partition} has too many proposals waiting")]
     Busy { partition: PartitionId },
-    /// A remote stamp is further ahead than `max_clock_skew`; the batch was not proposed (stamps-only-rise,
-    /// stamps-below-durable-bound).
+    /// A stamp from another datacenter is more than `timing.clock_skew_ms_max` ahead of the local clock. The batch was
+    /// not proposed (stamps-only-rise, stamps-below-durable-bound).
     #[error("a remote stamp is {ahead_ms} ms ahead of this datacenter's clock")]
     Skewed { ahead_ms: u64 },
-    /// The clock gave no stamp in time, or refuses stamps (stamps-below-durable-bound).
+    /// The clock did not issue a stamp before the deadline, or refuses to issue stamps (stamps-below-durable-bound).
     #[error("partition {partition}: no stamp: {reason}")]
     Clock { partition: PartitionId, reason: String },
     /// The encoded proposal is larger than a raft entry may be.

@@ -1,8 +1,8 @@
-//! The partitions of the object index and the catalog as raft groups of this node.
+//! Runs the partitions of the object index, and the catalog, as raft groups on this node.
 //!
 //! This crate stamps mutations in order, proposes them, reads at a read index, applies the batches of other
-//! datacenters, and closes timestamps. It does not interpret mutations (`index`), move bytes (`volume`), or connect to
-//! other datacenters (`replication`).
+//! datacenters, and closes timestamps. Other crates interpret the mutations (`meridian-index`), store object data
+//! (`meridian-volume`), and connect to other datacenters (`meridian-replication`).
 //!
 //! Invariants: one proposer task per partition stamps and proposes, so stamp order is log order. Nothing is stamped
 //! before this node serves as leader (stamps-only-rise). A proposal whose outcome is unknown is retried only with the

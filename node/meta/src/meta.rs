@@ -33,7 +33,7 @@ use crate::proposer::EntryCommand;
 use crate::replicas::{Follower, Plan, Slots, Starter};
 use crate::slot::Slot;
 
-/// The pause before the next attempt to start a new incarnation in a partition without a leader.
+/// How long `raise_incarnation` waits before it retries a partition that has no leader.
 const RAISE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The maximum number of concurrent membership queries in `has_reached`.
@@ -49,16 +49,17 @@ pub struct MetaConfig {
     pub groups: Vec<GroupMembers>,
     /// The members of the catalog's group.
     pub catalog: GroupMembers,
-    /// Longest delay between activity in any partition and the next closing.
+    /// The maximum delay between activity in any partition and the next advance of the closed timestamps.
     pub closed_interval_ms: u64,
-    /// The closing interval without any activity.
+    /// The interval at which closed timestamps advance while there is no activity.
     pub closed_interval_idle_ms: u64,
     /// Longest duration of a call, including the waits for its stamp, its commit, and a confirmed leader.
     pub propose_wait_ms_max: u64,
 }
 
 impl MetaConfig {
-    /// Gives all groups the same members. The defaults are: close after 1 s, or 3 s when idle; a call may take 5 s.
+    /// Gives all groups the same members. By default, closed timestamps advance within 1 s after activity and every 3 s
+    /// when idle, and a call times out after 5 s.
     pub fn new(datacenter: DatacenterId, partitions: u16, members: BTreeSet<NodeId>) -> Self {
         let members = GroupMembers::from(members);
         Self::placed(datacenter, vec![members.clone(); usize::from(partitions)], members)
@@ -164,9 +165,9 @@ impl Meta {
     }
 
     /// Makes the groups follow the committed plan: this node starts the replicas that it should have, changes the
-    /// members of the groups that it leads, and deletes the replicas that it has left. Returns at once; failed steps
-    /// are retried. Call it after the start and whenever the plan has changed. Applying the same plan again changes
-    /// nothing.
+    /// members of the groups that it leads, and deletes its replicas of the groups that it has left. Returns at once;
+    /// failed steps are retried. Call it after the start and whenever the plan has changed. Applying the same plan
+    /// again changes nothing.
     ///
     /// # Panics
     /// When the plan has a different number of partitions than the cluster.
@@ -174,8 +175,8 @@ impl Meta {
         self.inner.plan.send_replace(Some(Arc::new(self.members(plan))));
     }
 
-    /// Whether the leaders of all groups report the members of the plan. Only then can the next plan be made. Returns
-    /// false while a group has no leader.
+    /// Whether the leader of every group reports that the group has the members that `plan` assigns to it. Only then
+    /// can the next plan be made. Returns false while a group has no leader.
     pub async fn has_reached(&self, plan: &GroupPlan) -> bool {
         let groups = all_partitions(self.inner.partitions).map(GroupId::partition).zip(self.members(plan));
         let mut reached = futures::stream::iter(groups)
@@ -189,7 +190,7 @@ impl Meta {
         true
     }
 
-    /// The changes of members that are in progress in the groups that this node leads.
+    /// The membership changes that are in progress in the groups that this node leads.
     pub fn group_progress(&self) -> Vec<(PartitionId, MemberChange)> {
         let slots = self.inner.slots.all();
         slots.iter().filter_map(|slot| Some((slot.partition, slot.group().ok()?.member_change()?))).collect()
@@ -201,8 +202,8 @@ impl Meta {
     }
 
     /// Stamps and proposes one operation, and returns its outcome. `chunk_stamp_max` is the greatest chunk stamp in the
-    /// operation (`Timestamp::ZERO` without any): the clock observes it before stamping (closed-before-watermark).
-    /// Never returns `Outcome::Restamp`.
+    /// operation (`Timestamp::ZERO` if it has no chunks). The clock observes that stamp before stamping
+    /// (closed-before-watermark). Never returns `Outcome::Restamp`.
     ///
     /// # Errors
     /// See `MetaError`: after `Unknown` the caller may only repeat the proposal with the same `request`
@@ -233,7 +234,8 @@ impl Meta {
         }
     }
 
-    /// The calls of `propose` and `read` since the start. Background work slows down while this count grows quickly.
+    /// The number of calls to `propose` and `read` since the start. Background work slows down while this count grows
+    /// quickly.
     pub fn request_count(&self) -> u64 {
         self.inner.requests.load(Ordering::Relaxed)
     }
@@ -273,7 +275,7 @@ impl Meta {
         self.slot(partition)?.close(at).await
     }
 
-    /// `close` for every partition and the catalog at once; one sync serves all.
+    /// Calls `close` for all partitions and the catalog concurrently, so that they can share one disk sync.
     ///
     /// # Errors
     /// The error of the first partition that could not be closed.
@@ -283,7 +285,8 @@ impl Meta {
     }
 
     /// Commits the stable times, and drops the tombstones and row cursors that are no longer needed
-    /// (reclaim-after-all-members, concurrency-without-clocks). Returns true if more is due: repeat the call.
+    /// (reclaim-after-all-members, concurrency-without-clocks). Returns true if more remain to be dropped: repeat the
+    /// call.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -295,8 +298,8 @@ impl Meta {
         }
     }
 
-    /// Starts a new incarnation of this datacenter's logs in every partition (rollback-detected); waits at most `wait`
-    /// for their leaders. A lower or equal incarnation changes nothing.
+    /// Starts a new incarnation of this datacenter's logs in every partition (rollback-detected). Waits at most `wait`
+    /// for leaders to be elected. A partition whose incarnation is already `to` or higher is not changed.
     ///
     /// # Errors
     /// The error of the first partition that failed; the call is safe to retry after any error.
@@ -319,7 +322,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Raises or lifts one attempt's write freeze of a bucket in one partition (freeze-bucket-everywhere).
+    /// Sets (`raised`) or lifts a write freeze of a bucket in one partition (freeze-bucket-everywhere). Each freeze
+    /// belongs to one `attempt` to delete the bucket or to change its home.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -348,8 +352,8 @@ impl Meta {
         self.slot(partition)?.settle(bucket, attempt, home).await
     }
 
-    /// Marks buckets as deleted in a partition that this node leads, so that their write freezes are no longer checked
-    /// (freeze-bucket-everywhere).
+    /// Marks buckets as deleted in a partition that this node leads, which makes their write freezes permanent. The
+    /// periodic search for abandoned freezes then skips them (freeze-bucket-everywhere).
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -370,7 +374,7 @@ impl Meta {
     }
 
     /// Removes log entries that every datacenter has applied, in a partition that this node leads (trim-the-released).
-    /// Returns true if more is due: repeat the call.
+    /// Returns true if more remain to be removed: repeat the call.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -409,7 +413,7 @@ impl Meta {
         self.command(partition, Command::RaiseHorizon { to }, "a horizon").await.map(drop)
     }
 
-    /// Replaces rows that differ from those of another datacenter, in a partition that this node leads.
+    /// Corrects rows that were found to differ between datacenters, in a partition that this node leads.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -425,7 +429,8 @@ impl Meta {
         self.command(partition, Command::MoveEvents { moves }, "the progress of webhooks").await.map(drop)
     }
 
-    /// Drops the rows of renames whose old names every member has removed, in a partition that this node leads.
+    /// Drops the rows that track renames, in a partition that this node leads. Call it once every datacenter has
+    /// removed the old names of the renamed objects.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -448,8 +453,8 @@ impl Meta {
         }
     }
 
-    /// Returns the space of removed log entries and reclaimed rows of a partition on this node to the file system.
-    /// Blocks on the disk.
+    /// Compacts the key ranges of the logs and the reclaim queue in this node's replica of a partition. This returns
+    /// the space of removed rows to the file system. The call blocks on disk I/O.
     ///
     /// # Errors
     /// `NoSuchPartition`, `NotHere`.
@@ -460,8 +465,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Requests an early closing, so that the data watermark (W_data) advances. Call it after writing bytes that no
-    /// mutation refers to yet.
+    /// Requests that the closed timestamps advance soon, as they do after a mutation, so that the data watermark
+    /// (W_data) advances. Call it after writing bytes that no mutation refers to yet.
     pub fn close_soon(&self) {
         self.inner.activity.notify_one();
     }
@@ -476,8 +481,8 @@ impl Meta {
         self.inner.partitions
     }
 
-    /// Changes whenever this node has applied anything in any partition: a log, a cursor or a closed timestamp
-    /// advanced.
+    /// A counter that changes whenever this node applies an entry in any partition. A log, a cursor or a closed
+    /// timestamp may then have advanced.
     pub fn advanced(&self) -> watch::Receiver<u64> {
         self.inner.advanced.subscribe()
     }
@@ -486,7 +491,7 @@ impl Meta {
     /// changed.
     ///
     /// # Errors
-    /// `NoSuchPartition`.
+    /// `NoSuchPartition`, `NotHere`.
     pub fn applied(&self, partition: PartitionId) -> Result<u64, MetaError> {
         Ok(*self.slot(partition)?.group()?.applied().borrow())
     }

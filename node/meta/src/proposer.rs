@@ -1,11 +1,12 @@
-//! The only task of a partition that stamps and proposes.
+//! The proposer task. Each partition has one, and no other task stamps or proposes the partition's mutations.
 //!
 //! The task stamps the waiting proposals in order and batches them into raft entries. It keeps several entries in
 //! flight, and returns each proposal's outcome to its caller. It does not retry a proposal that may have been
 //! committed. The caller does that, with the same request id (retry-under-request-id).
 //!
-//! Invariants: stamps are taken in the order of `Group::propose` calls, which is the order of the log. The clock
-//! observes chunk stamps before their mutation is stamped (closed-before-watermark), and remote stamps before their
+//! Invariants: stamps are taken in the order of `Group::propose` calls, which is the order of the log. Once the clock
+//! has observed a timestamp, it issues only greater ones. It observes the stamps of a mutation's chunks before the
+//! mutation is stamped (closed-before-watermark). It observes the stamps in a batch from another datacenter before the
 //! batch is proposed (stamps-only-rise). Nothing is stamped while `Leadership::serving` is false. After an election,
 //! nothing is stamped until the clock has observed the partition's greatest stamp (stamps-only-rise).
 
@@ -28,11 +29,11 @@ use tokio::time::Instant;
 use crate::MetaError;
 use crate::closing::stopped;
 
-/// Most proposals in one raft entry.
+/// The maximum number of proposals in one raft entry.
 pub(crate) const PROPOSALS_IN_ENTRY_MAX: usize = 256;
 /// A proposal does not join an entry that would become larger than this, in bytes.
 const ENTRY_SIZE_TARGET: usize = 1 << 20;
-/// Most entries in flight. While all are in use, waiting proposals accumulate and make the next entry larger.
+/// The maximum number of entries in flight. At this limit, waiting proposals accumulate and make the next entry larger.
 const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 
 /// An item in the proposer's queue.
@@ -56,7 +57,8 @@ pub(crate) struct Waiting {
     pub(crate) caller: Caller,
 }
 
-/// The channel for a proposal's outcome, the deadline for its stamp, and its share of the queue's bytes.
+/// The caller of a proposal: the channel that receives the outcome, the deadline for getting a stamp, and a permit that
+/// counts the proposal's size against the queue's byte limit.
 pub(crate) struct Caller {
     pub(crate) reply: oneshot::Sender<Result<Outcome, MetaError>>,
     pub(crate) deadline: Instant,
@@ -67,7 +69,7 @@ pub(crate) struct Caller {
 pub(crate) enum EntryCommand {
     Remote(Batch),
     Close(Timestamp),
-    /// A command that needs no stamp, such as a write freeze or stable times.
+    /// A command that needs no stamp, such as one that sets a write freeze or records the stable times.
     Plain(Command),
 }
 
@@ -97,7 +99,8 @@ pub(crate) struct Proposer {
     pub(crate) activity: Arc<Notify>,
     pub(crate) stop: watch::Receiver<bool>,
     leadership: watch::Receiver<Leadership>,
-    /// Taken from the queue but not proposed: proposals that did not fit, and those that need a new stamp.
+    /// Work that is processed before the queue: items that did not fit into the previous entry, and proposals that need
+    /// a new stamp.
     pushed_back: VecDeque<Work>,
     /// The term in which the clock has observed the partition's greatest stamp.
     term_observed: Option<u64>,
@@ -164,7 +167,8 @@ impl Proposer {
         }
     }
 
-    /// Stamps and proposes `work`; if it is a proposal, others that wait join it. Returns `None` if all were refused.
+    /// Proposes `work`. A local proposal is stamped and batched into one entry with other waiting proposals. Returns
+    /// `None` if nothing was proposed.
     async fn propose_work(&mut self, work: Work) -> Option<BoxFuture<'static, Completion>> {
         match work {
             Work::Entry { command, reply } => self.propose_entry(command, reply),
@@ -179,14 +183,14 @@ impl Proposer {
         }
     }
 
-    /// Collects the proposals that go into one entry with `first`: only those that already wait, so that none is
-    /// delayed for another.
+    /// Collects the proposals that go into one entry with `first`. It takes only proposals that are already queued and
+    /// does not wait for more, so batching adds no delay.
     fn gather(&mut self, first: Box<Waiting>) -> Vec<Waiting> {
         let (mut batch, mut size) = (Vec::new(), 0);
         let mut next = Some(Work::Local(first));
         while let Some(work) = next {
             match work {
-                // Its caller has cancelled before it was stamped, so it is dropped.
+                // The caller cancelled before the proposal was stamped, so the proposal is dropped.
                 Work::Local(waiting) if waiting.caller.reply.is_closed() => {}
                 Work::Local(waiting) if batch.is_empty() || size + waiting.size <= ENTRY_SIZE_TARGET => {
                     size += waiting.size;
@@ -260,17 +264,17 @@ impl Proposer {
         Some(Box::pin(async move { (ProposedEntry::Entry { reply, is_activity }, applied.await) }))
     }
 
-    /// Lets the clock observe the entry's timestamps before it is proposed, so that `apply` refuses no later local
-    /// stamp.
+    /// Lets the clock observe the entry's timestamps before the entry is proposed. Later local stamps are then greater
+    /// than these timestamps; `apply` would refuse them otherwise.
     fn observe_entry(&self, command: &EntryCommand) -> Result<(), MetaError> {
         match command {
             EntryCommand::Close(at) => self.clock.observe(*at),
             EntryCommand::Remote(batch) => {
-                // A closed timestamp is checked and not merged: an idle peer with a fast clock must not advance the
-                // local clock.
+                // The batch's closed timestamp is checked for skew, but the clock does not observe it: an idle peer
+                // with a fast clock must not advance the local clock.
                 self.clock.check_remote(batch.closed).map_err(|error| self.clock_error(error))?;
-                // Stamps rise within a batch. `apply` refuses an entry that does not decode, so its stamp is not
-                // merged.
+                // Stamps increase within a batch, so it is enough to observe the last one. If that entry can't be
+                // decoded, nothing is observed, and `apply` will refuse the entry.
                 let last = batch.entries.last().and_then(|entry| LogEntry::decode(entry).ok());
                 if let Some(entry) = last {
                     self.clock.observe_remote(entry.stamp.timestamp).map_err(|error| self.clock_error(error))?;
@@ -351,7 +355,8 @@ impl Proposer {
         let mut again = Vec::new();
         for (Proposed { proposal, chunk_stamp_max, size, caller }, outcome) in proposals.into_iter().zip(outcomes) {
             match outcome {
-                // stamps-only-rise: `apply` refused the stamp and changed nothing; the same request gets a later one.
+                // stamps-only-rise: `apply` refused the stamp and changed nothing. Retry the request with a later
+                // stamp.
                 Outcome::Restamp { above } if Instant::now() < caller.deadline => {
                     self.clock.observe(above);
                     let Proposal { request, operation, .. } = proposal;

@@ -1,9 +1,9 @@
 //! Tracks which partitions have a replica on this node while the plan of the raft groups changes.
 //!
 //! A new replica is used for reads and proposals once it has caught up; until then the partition is reached through the
-//! other nodes, as without a replica. A replica that the plan no longer names takes part until its group has committed
-//! a change without this node. Then new calls go to the other nodes, the calls in progress finish, and the replica's
-//! rows are deleted.
+//! other nodes, as without a replica. A replica that the plan no longer names stays in its group until the group has
+//! committed a membership change that removes this node. Then new calls go to the other nodes, the calls in progress
+//! finish, and the replica's rows are deleted.
 //!
 //! Invariants: after startup, only `Follower` starts and removes replicas. Failed steps are retried. Every partition
 //! always has a `Slot`, with or without a local replica.
@@ -31,7 +31,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long one check waits for a new replica to catch up with its leader.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(250);
 
-/// The partitions in their order, then the catalog.
+/// One slot per partition, ordered by partition id, followed by the slot of the catalog.
 pub(crate) struct Slots {
     slots: Vec<RwLock<Arc<Slot>>>,
 }
@@ -89,13 +89,13 @@ impl Starter {
         Arc::new(IndexMachine { datacenter: self.datacenter, partition })
     }
 
-    /// A partition without a replica here.
+    /// Creates the slot of a partition that has no replica on this node. Its calls go to other nodes.
     pub(crate) fn remote(&self, partition: PartitionId, members: &GroupMembers) -> Arc<Slot> {
         let route = self.host.route(GroupId::partition(partition), members.clone(), None);
         Arc::new(Slot::new(partition, route, None, self.wait))
     }
 
-    /// Lets a group that has just been started accept proposals.
+    /// Starts the proposer and creates the slot for a group that has just been started, so that it accepts proposals.
     pub(crate) fn serve(
         &self,
         partition: PartitionId,
@@ -139,7 +139,7 @@ pub(crate) struct Follower {
     pub(crate) routed: Plan,
     /// The running replicas, including those that are catching up and are not in their slots yet.
     pub(crate) replicas: BTreeMap<PartitionId, Replica>,
-    /// Partitions whose rows are to be deleted here.
+    /// Partitions whose local replica is no longer used, but whose rows are not deleted yet.
     pub(crate) leaving: BTreeSet<PartitionId>,
 }
 

@@ -1,9 +1,9 @@
-//! A partition as seen from this node: the queue of its proposer if this node is the leader, otherwise the route to the
-//! leader.
+//! `Slot`: this node's handle for one partition. If this node is the leader, proposals go into the queue of the local
+//! proposer. Otherwise they are forwarded to the leader.
 //!
 //! Invariants: only the leader stamps and proposes, and a forwarded proposal keeps the caller's request id. The queue
-//! is limited in proposals and in bytes, and refuses at once when it is full. A call that times out has an unknown
-//! outcome (retry-under-request-id).
+//! limits both the number of proposals and their total size. When it is full, new proposals are refused immediately. A
+//! call that times out has an unknown outcome (retry-under-request-id).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +25,9 @@ use tokio::time::Instant;
 use crate::MetaError;
 use crate::proposer::{Caller, EntryCommand, Waiting, Work};
 
-/// Most proposals that wait for their partition.
+/// The maximum number of proposals in the queue of one partition.
 pub(crate) const PROPOSALS_WAITING_MAX: usize = 4096;
-/// Most bytes of proposals that wait for their partition or are in flight.
+/// The maximum total size in bytes of one partition's queued and in-flight proposals.
 const PROPOSALS_SIZE_MAX: usize = 32 << 20;
 
 /// The fraction of a call's time limit within which its proposal must get a stamp.
@@ -45,7 +45,8 @@ pub(crate) struct Slot {
     wait: Duration,
 }
 
-/// A request that is forwarded to the leader of a partition. Variants are numbered, so new ones are added at the end.
+/// A request that is forwarded to the leader of a partition. The encoding identifies variants by their position, so add
+/// new ones at the end.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Request {
     Local { request: RequestId, operation: Box<Operation>, chunk_stamp_max: Timestamp },
@@ -97,7 +98,7 @@ impl Slot {
         self.route.is_serving()
     }
 
-    /// Whether another node is the leader, as far as this one knows.
+    /// Whether calls must be forwarded: this node has no replica, or it knows of a leader and is not serving itself.
     fn is_led_elsewhere(&self) -> bool {
         match self.route.here() {
             None => true,
@@ -295,7 +296,7 @@ impl Slot {
         reply
     }
 
-    /// The result of `read` if it needs no request to another node.
+    /// Like `read`, but returns `None` if the read would need a request to another node.
     pub(crate) fn read_at_once(&self) -> Result<Option<ReadView>, MetaError> {
         self.check_disk()?;
         Ok(self.route.read_at_once())
@@ -345,7 +346,7 @@ impl Slot {
 }
 
 /// Handles requests that other nodes forward because they consider this node the leader. It never forwards them again:
-/// a node that is no longer the leader responds with the current one.
+/// a node that is no longer the leader responds with `NotLeader`, which names the current leader if it is known.
 #[async_trait]
 impl ForwardHandler for Slot {
     async fn handle(&self, body: Bytes) -> Result<Bytes, String> {

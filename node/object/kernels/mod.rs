@@ -1,8 +1,8 @@
 //! Benchmark kernels: the CPU-bound routines of the hot paths, isolated and without I/O. `examples/kernels.rs` runs
 //! them.
 //!
-//! Invariants: after its preparation, each run of a kernel does the same work. So measuring 2N runs and subtracting N
-//! runs gives the cost of N runs without the preparation. Each kernel checks its result, so that nothing is optimised
+//! Invariants: after its preparation, each run of a kernel does the same work. So the cost of 2N runs minus the cost of
+//! N runs is the cost of N runs without the preparation. Each kernel checks its result, so that nothing is optimised
 //! away.
 
 use std::path::Path;
@@ -116,7 +116,7 @@ fn insert() -> Run {
     })
 }
 
-/// The current version of a key, decoded.
+/// Looks up and decodes the current version of a key.
 fn lookup() -> Run {
     let (kv, mut turn) = (index(), 0);
     Box::new(move || {
@@ -154,7 +154,7 @@ fn row_merge() -> Run {
     })
 }
 
-/// An entry of the replication log: encoded, hashed into the chain, decoded.
+/// Encodes an entry of the replication log, adds it to the log's hash chain, and decodes it.
 fn log_append() -> Run {
     let (mut hash, mut number, mutation) = (EntryHash([0; 16]), 0, put_command(7));
     Box::new(move || {
@@ -198,7 +198,8 @@ fn sigv4_verify() -> Run {
     })
 }
 
-/// A needle of 1 KiB in its own group commit: encoding, checksum, index and journal.
+/// Appends a needle of 1 KiB in its own group commit. This includes the encoding, the checksum, the index and the
+/// journal.
 fn append() -> Run {
     let (mut set, mut number) = (volume(), 0);
     Box::new(move || {
@@ -210,7 +211,7 @@ fn append() -> Run {
     })
 }
 
-/// Reads a whole needle: index, checksum.
+/// Reads a whole needle. This includes the index look-up and the verification of the checksum.
 fn read() -> Run {
     let (set, mut turn) = (volume(), 0);
     (1..=OBJECTS).for_each(|number| append_needle(&set, number));
@@ -231,7 +232,8 @@ fn volume() -> Arc<VolumeSet> {
     let time = Arc::new(ManualClock::new(NOW_UNIX_MS));
     let clock = HybridClock::open_on(&*disk, Path::new("/clock.bound"), time, config);
     let set = VolumeSet::open(Path::new("/volumes"), disk, clock.expect("a clock")).expect("open the volumes");
-    // With a second copy in the code, the volume is a primary, so the caller controls the append batches.
+    // A replica code with a second copy makes this volume a primary replica. The kernel can then write and commit the
+    // append batches itself.
     let code = "001".parse().expect("a code");
     set.create(VolumeHeader { volume: volume_id(), generation: FileGeneration(0), epoch: Epoch(1), code })
         .expect("create a volume");

@@ -3,8 +3,8 @@
 //!
 //! A request's `RequestTrace` records its writes and the location of their bytes. The gateways call `await_ack` with
 //! the trace before they respond with success. A write with bytes waits for every datacenter that mirrors one of its
-//! volumes. A mutation without bytes waits for as many other datacenters as the bucket's replica code names, and for at
-//! least one.
+//! volumes. A mutation without bytes waits for as many other datacenters as the bucket's replica code requires, but for
+//! at least one.
 //!
 //! Invariants: the write is durable here before the wait begins, and is kept even if the wait fails. A write that would
 //! have no remote copy is refused before any of its bytes are accepted. A datacenter counts as having the write only if
@@ -53,11 +53,12 @@ impl AckTurn {
 pub(crate) struct Written {
     /// The volumes of its chunks.
     pub(crate) volumes: BTreeSet<VolumeId>,
-    /// The greatest x (copies in other datacenters) in the replica codes of the buckets that the request accessed.
+    /// The number of copies in other datacenters (the first digit of the replica code). If the request accessed several
+    /// buckets, this is the greatest such number.
     pub(crate) copies: u8,
-    /// The location of the bytes is unknown: all datacenters are awaited.
+    /// True if the location of the bytes is unknown. The response then waits for all datacenters.
     pub(crate) everywhere: bool,
-    /// A mutation was committed whose stamp is unknown.
+    /// True if the request committed a mutation whose stamp is unknown.
     pub(crate) unstamped: bool,
     /// The loss budget of the bucket that was written to.
     pub(crate) budget: Option<BudgetOf>,
@@ -68,7 +69,7 @@ impl Objects {
     ///
     /// # Errors
     /// `InvalidArgument`: the value is neither `local` nor `remote`, or the cluster has no other datacenter; `Busy`:
-    /// the maximum number of writes is waiting.
+    /// `REMOTE_WAITS_MAX` writes are already waiting.
     pub fn ack(&self, value: Option<&[u8]>) -> Result<AckTurn, ObjectError> {
         let refused = |reason: &str| ObjectError::InvalidArgument { argument: ACK_HEADER, reason: reason.to_owned() };
         match value {
@@ -84,8 +85,8 @@ impl Objects {
     }
 
     /// Waits until a request's writes are durable in the other datacenters that have to store them, if its client or
-    /// the loss budget of its bucket requires that. A request that wrote nothing with a stamp does not wait. Parts of
-    /// an upload are awaited by their Complete.
+    /// the loss budget of its bucket requires that. A request that committed no stamped mutation does not wait. For the
+    /// parts of a multipart upload, the CompleteMultipartUpload request waits.
     ///
     /// # Errors
     /// `NotAcknowledged`: no acknowledgement arrived within the time limit. The write is kept.
@@ -136,7 +137,7 @@ impl Inner {
         ObjectError::NotAcknowledged { region: self.config.region.to_string(), datacenters, reason }
     }
 
-    /// The datacenters that mirror these volumes of ours; `None` when one of the volumes is unknown.
+    /// The datacenters that mirror the given volumes of this datacenter; `None` when one of the volumes is unknown.
     pub(crate) fn holders(&self, volumes: &BTreeSet<VolumeId>) -> Option<BTreeSet<DatacenterId>> {
         let mut holders = BTreeSet::new();
         for volume in volumes {
@@ -145,12 +146,13 @@ impl Inner {
         Some(holders)
     }
 
-    /// Whether one of these volumes of ours has no mirror.
+    /// Whether any of the given volumes of this datacenter has no mirror.
     pub(crate) fn is_kept_here_alone(&self, volumes: &BTreeSet<VolumeId>) -> bool {
         volumes.iter().filter_map(|volume| self.control.volume(*volume)).any(|record| record.mirrors.is_empty())
     }
 
-    /// Refuses the write if the client waits for a remote copy but the replica code keeps none.
+    /// Refuses the write if the client waits for a remote copy but the replica code keeps no copy in another
+    /// datacenter.
     pub(crate) fn check_copies(&self, copies: u8) -> Result<(), ObjectError> {
         if self.trace.ack() == Ack::Remote && copies == 0 {
             let reason = "the bucket's code keeps no copy in another datacenter".to_owned();

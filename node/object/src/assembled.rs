@@ -1,7 +1,7 @@
 //! Validates the checksums and size in a CompleteMultipartUpload request, and computes the assembled object's checksum.
 //!
 //! Invariants: the index state machine (`apply`) compares the ETags of the parts, so it assembles the same parts that
-//! were checked here. Errors that it detects anyway, such as a missing part, are left to it.
+//! were checked here. This module does not report errors that the state machine detects anyway, such as a missing part.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,11 @@ use meridian_types::limits::OBJECT_SIZE_MAX;
 use crate::checksum::{ALGORITHM_DEFAULT, of_parts};
 use crate::{ChosenPart, CompleteRequest, ObjectError};
 
-/// Checks the checksum sent with a part. An upload without a checksum algorithm accepts any.
+/// Checks the checksum sent with a part. If the upload was created without a checksum algorithm, any algorithm is
+/// accepted.
 ///
 /// # Errors
-/// `Refused` when its algorithm is not the upload's.
+/// `Refused` when the part's algorithm differs from the upload's.
 pub(crate) fn check_algorithm(wanted: Option<UploadChecksum>, given: &[Checksum]) -> Result<(), ObjectError> {
     match (wanted, given.first()) {
         (Some(wanted), Some(given)) if wanted.algorithm != given.algorithm => {
@@ -24,7 +25,8 @@ pub(crate) fn check_algorithm(wanted: Option<UploadChecksum>, given: &[Checksum]
     }
 }
 
-/// Checks that a part may be sent without a checksum: a composite checksum requires one for each part (S3).
+/// Checks that a part may be sent without a checksum. As in S3, an upload with a composite checksum requires a checksum
+/// with every part.
 ///
 /// # Errors
 /// `Refused`.
@@ -51,7 +53,7 @@ fn missing_checksum(algorithm: ChecksumAlgorithm, number: u16) -> ObjectError {
     ObjectError::Refused { code: "InvalidRequest", message }
 }
 
-/// The part was stored without a checksum of this algorithm, so the value can't be compared.
+/// The error for a part that was stored without a checksum of this algorithm. The client's value can't be verified.
 fn unverified_checksum(algorithm: ChecksumAlgorithm, number: u16) -> ObjectError {
     let message = format!("The {} you specified for part {number} did not match what we received.", name(algorithm));
     ObjectError::Refused { code: "BadDigest", message }
@@ -89,7 +91,7 @@ pub(crate) fn assembled_checksums(
     let is_composite = wanted.is_some_and(|wanted| wanted.composite);
     for (part, chosen) in &parts {
         let Some(claimed) = &chosen.checksum else {
-            // A composite checksum requires that the client states what it has sent (S3).
+            // With a composite checksum, the request must list the checksum of every part, as in S3.
             if let Some(wanted) = wanted.filter(|_| is_composite) {
                 return Err(missing_checksum(wanted.algorithm, chosen.number));
             }
@@ -110,7 +112,8 @@ pub(crate) fn assembled_checksums(
         return Err(ObjectError::Refused { code: "InvalidRequest", message });
     }
     let claimed = request.checksums.first();
-    // If Create named no algorithm, the algorithm of this Complete request is used, or else the default (S3).
+    // As in S3, use the algorithm of CreateMultipartUpload. If it named none, use the algorithm of this request. If
+    // neither names one, use the default.
     let of_client =
         claimed.map(|claimed| UploadChecksum { algorithm: claimed.algorithm, composite: claimed.composite });
     let of_all = UploadChecksum { algorithm: ALGORITHM_DEFAULT, composite: false };

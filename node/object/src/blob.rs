@@ -2,14 +2,14 @@
 //! one needle, a record in a volume file. Blobs have no row in the object index.
 //!
 //! This module assigns fids, and stores, reads and deletes their blobs, wherever in the cluster they are. It does not
-//! parse URLs or forms (`node/rest`), and does not overwrite: a fid names the same content for ever.
+//! parse URLs or forms (`node/rest`), and never overwrites a blob: a fid names the same content for ever.
 //!
 //! Invariants:
-//! - A blob is acknowledged when its needle is durable on every copy that the code requires in this datacenter.
-//! - A fid that this cluster did not assign is never written: its cookie is a MAC (`capability`), so that a forged key
-//!   can't replace an object's chunk.
-//! - Only needles that begin with a blob's head are read or deleted here. An object's chunk has no such head
-//!   (docs/formats/blob.md).
+//! - A blob is acknowledged when its needle is durable on every copy that the replica code requires in this datacenter.
+//! - Only fids that this cluster assigned can be written. The cookie of a fid is a MAC (see `capability`), so a client
+//!   can't forge a fid to replace an object's chunk.
+//! - Only needles that begin with a blob header (the "head", see `envelope`) are read or deleted here. An object's
+//!   chunk has no such head (docs/formats/blob.md).
 
 mod capability;
 mod delete;

@@ -1,4 +1,5 @@
-//! Bodies as streams, in both directions, and the hook that runs between the end of a body and its commit.
+//! The stream type for request and response bodies, and the hook that runs after a body was received and before it is
+//! committed.
 //!
 //! Invariants: a stream ends with `None` only when all bytes were delivered; in all other cases it ends with an error.
 
@@ -14,7 +15,8 @@ use crate::ObjectError;
 pub type ByteStream = Pin<Box<dyn Stream<Item = Result<Bytes, StreamError>> + Send>>;
 
 /// Called once after the last byte of a body was received and before its metadata is proposed. Returns the checksums
-/// that the gateway verified during the transfer (trailers are known only then). An error commits nothing.
+/// that the gateway verified during the transfer (trailers are known only then). If the hook returns an error, nothing
+/// is committed.
 pub type BodyFinish = Box<dyn FnOnce() -> Result<Vec<Checksum>, ObjectError> + Send>;
 
 /// Why a stream ended early.

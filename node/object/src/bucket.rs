@@ -81,9 +81,9 @@ impl Objects {
         }
     }
 
-    /// Changes a document of a bucket based on its current content, so that concurrent changes are not lost.
-    /// `revise` gets the content and returns the new one, where `None` means no document; it is called again after a
-    /// concurrent change. An error of `revise` is returned as the inner result.
+    /// Updates one of a bucket's configuration documents with compare-and-swap, so that concurrent changes are not
+    /// lost. `revise` gets the current content and returns the new content; `None` means no document. After a
+    /// concurrent change, `revise` is called again. An error of `revise` is returned as the inner result.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`.
@@ -108,8 +108,8 @@ impl Objects {
         Err(ObjectError::Busy("too many concurrent changes of this document"))
     }
 
-    /// Checks that new volumes can have the replica code `xyz`: x against the cluster's members, y and z against the
-    /// nodes of this datacenter (code-fits-machines).
+    /// Checks that new volumes can have this replica code. The cluster must have enough datacenters for the first
+    /// digit, and this datacenter must have enough racks and nodes for the other two (code-fits-machines).
     ///
     /// # Errors
     /// `InvalidArgument` that names what is missing; `Unavailable` while this datacenter accepts no writes.
@@ -122,7 +122,7 @@ impl Objects {
         self.inner.control.check_code(code).map_err(missing)
     }
 
-    /// All buckets, by name.
+    /// All buckets, sorted by name.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -176,14 +176,14 @@ impl Inner {
         Ok(row.filter(BucketRow::is_active).map(Arc::new))
     }
 
-    /// The replica code of volumes for new bytes of a bucket (code-fits-machines).
+    /// The replica code for new data in a bucket: the bucket's own code, or else the default (code-fits-machines).
     pub(crate) fn code_of(&self, bucket: &BucketRow) -> ReplicaCode {
         bucket.settings.code.unwrap_or(self.config.default_code)
     }
 }
 
 /// # Errors
-/// `BucketAlreadyExists`: another account created it before.
+/// `BucketAlreadyExists`: the bucket already existed and has another owner.
 fn owned(outcome: CreateBucketOutcome, name: &BucketName, owner: &str) -> Result<CreateBucketOutcome, ObjectError> {
     let is_taken = outcome.existed && outcome.bucket.owner != owner;
     if is_taken { Err(ObjectError::BucketAlreadyExists(name.clone())) } else { Ok(outcome) }

@@ -13,7 +13,7 @@ use meridian_index::BucketRow;
 use meridian_types::BucketName;
 use parking_lot::RwLock;
 
-/// The most cached buckets; above it the whole cache is cleared.
+/// The maximum number of cached buckets. When it would be exceeded, the whole cache is cleared.
 const BUCKETS_MAX: usize = 1024;
 
 #[derive(Default)]
@@ -27,13 +27,13 @@ struct Known {
 pub(crate) struct BucketCache(RwLock<Known>);
 
 impl BucketCache {
-    /// The row after `applied` entries, if it is cached.
+    /// Returns the cached row, if it was cached when exactly `applied` catalog entries had been applied.
     pub(crate) fn get(&self, applied: u64, name: &BucketName) -> Option<Arc<BucketRow>> {
         let known = self.0.read();
         if known.applied == applied { known.rows.get(name).cloned() } else { None }
     }
 
-    /// Caches a row that was read after at least `applied` entries. It may be more recent than that, but never older.
+    /// Caches a row. At least `applied` catalog entries must have been applied when the row was read.
     pub(crate) fn remember(&self, applied: u64, row: &Arc<BucketRow>) {
         let mut known = self.0.write();
         if known.applied > applied {

@@ -1,9 +1,10 @@
 //! Deletes a bucket by a two-phase agreement of all member datacenters (freeze-bucket-everywhere).
 //!
-//! Every datacenter freezes the bucket, which blocks its writes (`write_freezing`). It then reports its log positions
-//! and whether the bucket is empty there. When those logs are applied here and the bucket is empty everywhere, the
-//! deletion commits in the catalog. Otherwise the write freezes are lifted. A member that has not yet applied this
-//! datacenter's deletes is queried again. A deletion is completed even if its client has disconnected.
+//! Every datacenter freezes the bucket, which blocks its writes (`write_freezing`). Each datacenter then reports its
+//! log positions and whether it sees the bucket as empty. When the logs are applied here up to those positions and the
+//! bucket is empty everywhere, the deletion commits in the catalog. Otherwise the write freezes are lifted. A member
+//! that has not yet applied this datacenter's deletes is queried again. A deletion is completed even if its client has
+//! disconnected.
 //!
 //! Invariants: nothing is deleted until every member has responded; write freezes are lifted only when the deletion
 //! provably was not committed and never will be.
@@ -30,7 +31,7 @@ impl Objects {
         let Some(write_freezing) = WriteFreezeCoordinator::start(&self.inner, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
         };
-        // On a task of its own: a client that disconnects must not leave write freezes behind.
+        // Run in a separate task, so that a client disconnect can't cancel it and leave the bucket frozen.
         let deleting = Deleting { inner: self.inner.clone(), bucket, write_freezing };
         let name = name.clone();
         let deleted = tokio::spawn(async move { deleting.run(&name).await }).await;

@@ -3,12 +3,12 @@
 //!
 //! A home is set, moved or removed by a two-phase agreement of all datacenters, like a bucket deletion
 //! (freeze-bucket-everywhere). First the bucket's writes are frozen everywhere, and the new home applies all earlier
-//! writes. Then the catalog commits the change, and every partition records it in the entry that lifts its write
-//! freeze. A partition uses only its own record of the home, so a stale catalog can't make a node accept a write. The
-//! gateways use the catalog's setting to forward writes.
+//! writes. Then the catalog commits the change. Finally, every partition records the new home and lifts its write
+//! freeze, both in one raft entry. A partition uses only its own record of the home, so a stale catalog can't make a
+//! node accept a write. The gateways use the catalog's setting to forward writes.
 //!
-//! Invariants: no two datacenters accept writes of a bucket with a home; while a member is unreachable, the home does
-//! not change; a bucket is created with its home or not at all.
+//! Invariants: if a bucket has a home, at most one datacenter accepts its writes. The home can't change while a
+//! datacenter is unreachable. Creating a bucket and setting its initial home are one atomic step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,12 +25,12 @@ use crate::read_row::index_error;
 use crate::write_freezing::{LAGGING_RETRY_DELAY, LOGS_WAIT, WriteFreezeCoordinator};
 use crate::{ObjectError, Objects, WriteFreezeReport};
 
-/// How long, and how often, the members are notified of a committed change.
+/// How long to keep trying to notify the other datacenters of a committed change, and the delay between the tries.
 const LIFT_WAIT: Duration = Duration::from_secs(10);
 const LIFT_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The argument's name in requests and settings, as the gateways use it.
 const ARGUMENT: &str = "home";
-/// The value for no home.
+/// The value of that argument that means "no home".
 const NONE: &str = "none";
 
 impl Objects {
@@ -74,11 +74,13 @@ impl Objects {
         row.settings.home.filter(|home| *home != self.inner.config.datacenter)
     }
 
-    /// Makes `home` the only datacenter that accepts a bucket's writes, or lets all datacenters accept them.
+    /// Makes `home` the only datacenter that accepts a bucket's writes, or, if `home` is `None`, lets all datacenters
+    /// accept them.
     ///
     /// # Errors
-    /// `NoSuchBucket`; `BucketBeingDeleted` when a deletion or move of it is in progress; `Unavailable` naming an
-    /// unreachable datacenter. In that case the home is unchanged, unless the error says that the change is committed.
+    /// `NoSuchBucket`; `BucketBeingDeleted` when the bucket is being deleted or its home is already moving;
+    /// `Unavailable` naming an unreachable datacenter. In that case the home is unchanged, unless the error says that
+    /// the change is committed.
     pub async fn set_home(&self, name: &BucketName, home: Option<DatacenterId>) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.inner.bucket_row_linearizable(name).await?;
         if home.is_none() && row.home().is_none() {
@@ -135,7 +137,7 @@ impl Inner {
         found.map_or_else(|| format!("datacenter {datacenter}"), |(_, name)| name)
     }
 
-    /// The active bucket with this name, for a mutation in that bucket.
+    /// Looks up the active bucket with this name, and checks that this datacenter may write to it.
     ///
     /// # Errors
     /// Those of `bucket_row`; `HomeElsewhere`; `Unavailable` if the bucket's loss budget refuses the write.
@@ -147,8 +149,8 @@ impl Inner {
         }
     }
 
-    /// Freezes the bucket everywhere, commits `change` in the catalog and lifts the write freezes with it. This is
-    /// completed even if its client has disconnected.
+    /// Freezes the bucket everywhere, commits `change` in the catalog, and then records the new home in every
+    /// partition, which lifts the write freezes. This completes even if the client disconnects.
     async fn agree_on_home(
         &self,
         name: &BucketName,
@@ -181,7 +183,7 @@ impl Inner {
             release_everywhere(&write_freezing).await?;
             Ok(outcome)
         };
-        // On a task of its own: a client that disconnects must not leave write freezes behind.
+        // Run in a separate task, so that a client disconnect can't cancel it and leave the bucket frozen.
         tokio::spawn(work)
             .await
             .unwrap_or_else(|error| Err(ObjectError::Storage(format!("a move ended early: {error}"))))
@@ -227,8 +229,8 @@ async fn release_everywhere(write_freezing: &WriteFreezeCoordinator) -> Result<(
     }
 }
 
-/// The first member whose log, up to its write freeze, is not completely applied at `datacenter`. Returns `datacenter`
-/// itself if it has not reported.
+/// Finds the first member that made writes before its write freeze which `datacenter` has not applied yet. If `reports`
+/// contains no report from `datacenter`, returns `datacenter` itself.
 fn first_missing_at(reports: &[WriteFreezeReport], datacenter: DatacenterId) -> Option<DatacenterId> {
     let Some(there) = reports.iter().find(|report| report.datacenter == datacenter) else { return Some(datacenter) };
     let applied = |origin: DatacenterId, partition: PartitionId| {

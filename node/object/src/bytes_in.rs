@@ -1,4 +1,4 @@
-//! Receives a body: cuts it into chunks, appends each durably to a volume, and hashes it in parallel.
+//! Receives a body: splits it into chunks, appends each durably to a volume, and hashes it in parallel.
 //!
 //! This module does not handle rows. The chunks belong to no object until their row is committed. They are discarded if
 //! the row provably was not committed (retry-under-request-id).
@@ -29,18 +29,19 @@ use crate::md5_lanes::BodyMd5;
 use crate::objects::Inner;
 use crate::{ByteStream, ObjectError};
 
-/// The most chunks of one body that wait for their append while the next one is read.
+/// The maximum number of a body's chunks that are being appended while the next chunk is read.
 const CHUNKS_IN_FLIGHT_MAX: usize = 2;
-/// The most volumes tried for one chunk before the write fails.
+/// The maximum number of volumes that are tried for one chunk before the write fails.
 const APPEND_ATTEMPTS_MAX: u32 = 4;
 /// The maximum number of chunks that get a trace span in a sampled request.
 const CHUNKS_TRACED_MAX: u32 = 4;
-/// The longest that one append may take, including a stalled disk.
+/// The timeout of one append. It also limits the wait for a stalled disk.
 const APPEND_WAIT: Duration = Duration::from_secs(30);
-/// The most orphan chunks of one body that are deleted concurrently. Concurrent deletes share disk syncs.
+/// The maximum number of a body's orphan chunks (chunks without a row) that are deleted concurrently. Concurrent
+/// deletes share disk syncs.
 const DELETES_IN_FLIGHT_MAX: usize = 16;
-/// Up to this size, the only chunk of a body is appended by the request's own task, because another task costs more
-/// than it saves.
+/// A body up to this size is appended by the request's own task, because spawning another task costs more than it
+/// saves.
 const APPEND_INLINE_SIZE_MAX: usize = 16 << 10;
 
 /// A body that is durable and has no row yet.
@@ -63,8 +64,8 @@ pub(crate) struct UncommittedChunks {
 enum Append {
     /// Runs in parallel with the reading of the body.
     Beside(JoinHandle<Result<ChunkRef, ObjectError>>),
-    /// Begins when it is awaited, and continues in the background if its caller is dropped. An append that has not
-    /// begun has written nothing, and never will if its body fails.
+    /// Begins when it is awaited, and continues in the background if its caller is dropped. If the body fails before
+    /// the append has begun, the append is dropped and writes nothing.
     Here { append: BoxFuture<'static, Result<ChunkRef, ObjectError>>, begun: bool },
 }
 
@@ -94,8 +95,8 @@ impl UncommittedChunks {
         Self { inner: inner.clone(), chunks: Vec::new(), appends: VecDeque::new(), whole_length }
     }
 
-    /// Releases the chunks for a proposal. From here on they may be deleted only if the proposal is definitely refused
-    /// (retry-under-request-id).
+    /// Passes the chunks to the caller for a proposal, so that they are no longer deleted on drop. From here on they
+    /// may be deleted only if the proposal is definitely refused (retry-under-request-id).
     pub(crate) fn release(mut self) -> Vec<ChunkRef> {
         assert!(self.appends.is_empty(), "a body is complete before its chunks are proposed");
         std::mem::take(&mut self.chunks)
@@ -162,8 +163,8 @@ impl Drop for ProposedChunks {
     }
 }
 
-/// The greatest stamp of some chunks, which the index leader must observe before it stamps their row
-/// (closed-before-watermark).
+/// The greatest stamp among the chunks. The clock of the partition's leader must observe it before the leader stamps
+/// the row that refers to these chunks (closed-before-watermark).
 pub(crate) fn greatest_stamp(chunks: &[ChunkRef]) -> Timestamp {
     chunks.iter().map(|chunk| chunk.stamp).max().unwrap_or(Timestamp::ZERO)
 }
@@ -172,7 +173,7 @@ pub(crate) fn greatest_stamp(chunks: &[ChunkRef]) -> Timestamp {
 #[derive(Clone)]
 pub(crate) struct BodyCipher {
     pub(crate) key: Arc<DataKey>,
-    /// The part of a multipart upload; 0 for other objects.
+    /// The part number in a multipart upload; 0 for other objects.
     pub(crate) part: u16,
 }
 
@@ -183,11 +184,12 @@ impl BodyCipher {
     }
 }
 
-/// The fids of a body's next chunks: consecutive keys in one volume, so that one reference can stand for all of them.
+/// The fids that are reserved for a body's next chunks. They are consecutive needle keys in one volume, so that a
+/// single `ChunkRef` can refer to all these chunks.
 #[derive(Default)]
 struct Names {
     next: Option<Fid>,
-    /// The number of fids from `next` on.
+    /// The number of unused fids, including `next`.
     left: usize,
 }
 
@@ -212,11 +214,13 @@ impl Names {
     }
 }
 
-/// Stores a body of `length` bytes (of any length when `None`), at most `size_max`; unencrypted without a `cipher`.
+/// Stores a body of at most `size_max` bytes. If `length` is given, the body must have exactly that length. The chunks
+/// are encrypted if `cipher` is given.
 ///
 /// # Errors
 /// `EntityTooLarge`, `IncompleteBody`, `BodyTooLong`, `Body`, `Busy`, `Unavailable`: the stored chunks are discarded.
-/// `InvalidArgument`, before any byte is received: the client waits for a copy elsewhere, and the code provides none.
+/// `InvalidArgument`, before any byte is received: the client sent `x-meridian-ack: remote`, but the replica code keeps
+/// no copy in another datacenter.
 pub(crate) async fn store_body(
     inner: &Inner,
     code: ReplicaCode,
@@ -283,7 +287,7 @@ pub(crate) async fn store_body(
         if size < expected {
             return Err(ObjectError::IncompleteBody { expected, received: size });
         }
-        // The end must be read too: the stream verifies checksums in trailers only there.
+        // Read to the end of the stream, because only then does it verify the checksums in trailers.
         if !source.take(1).await?.is_empty() {
             return Err(ObjectError::BodyTooLong { expected });
         }

@@ -4,8 +4,9 @@
 //! plentiful, or if the reader has proved to be fast. Otherwise they are small. For a fast reader, the next piece is
 //! read ahead.
 //!
-//! Invariants: a stream delivers exactly the bytes of its range or ends with an error (promise 8); a piece's bytes
-//! count towards the transfer memory until the last reader has dropped them; a large piece never waits for memory.
+//! Invariants: a stream delivers exactly the bytes of its range or ends with an error (promise 8 in docs/rules.md). A
+//! piece counts towards the transfer memory limit until the last reference to its bytes is dropped. A large piece is
+//! read only if memory is free at once; otherwise a small piece is read.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,19 +35,20 @@ const LOCAL_PIECE_SIZE_MAX: u32 = 1 << 20;
 const SLOW_PIECE_SIZE: usize = 16 << 10;
 /// The initial piece size for remote chunks, where each piece costs a round trip.
 const REMOTE_PIECE_SIZE_FIRST: u32 = 256 << 10;
-/// How many consecutive bytes a reader must consume quickly to count as fast. The network buffers of a slow reader are
-/// expected to absorb less than this.
+/// How many consecutive bytes a reader must consume quickly to count as fast. Even a slow reader appears fast until its
+/// network buffers are full, so this value is larger than those buffers are expected to be.
 const PROVEN_SIZE: u64 = 512 << 10;
 /// A reader is slow if it takes longer for a piece than this rate allows, plus a grace period of `DELAY_MAX`.
 const FAST_BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 const DELAY_MAX: Duration = Duration::from_millis(20);
-/// The longest that another datacenter may take for one piece.
+/// The timeout for fetching one piece from another datacenter.
 const REMOTE_WAIT: Duration = Duration::from_secs(30);
 
 /// An object's bytes: its chunks, and its data key if they are encrypted.
 pub(crate) struct Source<'a> {
     pub(crate) chunks: &'a [ChunkRef],
-    /// The parts of a multipart object; a chunk's position counts from the start of its part.
+    /// The parts of a multipart object. Decryption needs them, because chunks are numbered from the start of their
+    /// part.
     pub(crate) parts: &'a [PartSize],
     pub(crate) key: Option<Arc<DataKey>>,
 }
@@ -55,7 +57,7 @@ pub(crate) struct Source<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Piece {
     fid: Fid,
-    /// Within the needle's stored data.
+    /// The byte range within the needle's stored data.
     range: Range<u32>,
     sealed: Option<SealedPiece>,
 }
@@ -64,7 +66,7 @@ struct Piece {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct SealedPiece {
     place: ChunkPosition,
-    /// The plain size of the whole chunk.
+    /// The plaintext size of the whole chunk.
     chunk_length: u32,
     window: Window,
 }
@@ -122,7 +124,7 @@ async fn next_piece(rest: Option<Rest>) -> Option<(Result<Bytes, StreamError>, O
 }
 
 impl Rest {
-    /// The next bytes; call it only while some are left.
+    /// Reads the next piece. Must not be called after the last piece.
     async fn next(&mut self) -> Result<Bytes, ObjectError> {
         self.pace.piece_requested();
         if let Some(lease) = &mut self.lease {
@@ -156,7 +158,8 @@ impl Rest {
         Ok(bytes)
     }
 
-    /// A piece for a fast reader, if there is one left and enough free memory.
+    /// The next piece, with its memory reservation, if that piece can be large. Returns `None` if the reader is slow,
+    /// if little data is left, or if too little memory is free.
     fn large_piece(&mut self) -> Option<(Piece, OwnedSemaphorePermit)> {
         let size_max = self.pace.size_max(self.inner.is_here(self.pieces.chunk()?));
         let size = self.pieces.size(size_max);
@@ -191,7 +194,7 @@ struct Pace {
 }
 
 impl Pace {
-    /// Records that the reader has consumed its last piece, because it requests the next one.
+    /// Called when the reader requests the next piece. Records how quickly it consumed the previous one.
     fn piece_requested(&mut self) {
         let Some((since, size)) = self.given.take() else { return };
         if since.elapsed() > DELAY_MAX + Duration::from_secs_f64(size as f64 / FAST_BYTES_PER_SECOND) {
@@ -209,7 +212,7 @@ impl Pace {
         self.taken_quickly >= PROVEN_SIZE
     }
 
-    /// The size of the next piece, of a local or a remote chunk.
+    /// The maximum size of the next piece. `is_here` is true for a local chunk and false for a remote one.
     fn size_max(&self, is_here: bool) -> u32 {
         match (self.is_fast(), is_here) {
             (false, _) if self.was_slow => SMALL_SIZE_MAX as u32,
@@ -220,14 +223,14 @@ impl Pace {
     }
 }
 
-/// The bytes that one reference names, and their position in the object.
+/// The consecutive chunks that one `ChunkRef` refers to, and their position in the object.
 struct Span {
     chunk: ChunkRef,
     /// The offset in the object.
     start: u64,
-    /// The plain size of its last chunk.
+    /// The plaintext size of the span's last chunk.
     last_length: u32,
-    /// The position of its first chunk.
+    /// The part number of the span's first chunk. `index` is the index of that chunk within the part.
     part: u16,
     index: u32,
 }
@@ -242,12 +245,12 @@ impl Span {
     }
 }
 
-/// Cuts a range of an object into pieces of its chunks. A piece of an encrypted chunk ends at a block boundary, so that
-/// no block is read twice. Pieces are computed one by one, because an object of 5 TiB has millions of them.
+/// Splits a range of an object into pieces of its chunks. A piece of an encrypted chunk ends at a block boundary, so
+/// that no block is read twice. Pieces are computed one by one, because an object of 5 TiB has millions of them.
 struct Pieces {
     /// The spans that the range overlaps.
     spans: std::vec::IntoIter<Span>,
-    /// The range that is not yet cut into pieces.
+    /// The range that is not yet split into pieces.
     range: Range<u64>,
     is_sealed: bool,
 }
@@ -285,7 +288,7 @@ impl Pieces {
         self.range.is_empty()
     }
 
-    /// The reference to the chunks of the next piece.
+    /// The `ChunkRef` that contains the next piece.
     fn chunk(&mut self) -> Option<&ChunkRef> {
         if self.is_empty() {
             return None;
@@ -306,7 +309,7 @@ impl Pieces {
         self.chunk()?;
         let at = self.range.start;
         let span = self.spans.as_slice().first()?;
-        // The last chunk may be larger than a full one, for example that of a blob.
+        // Limit the chunk number, because the last chunk can exceed `CHUNK_SIZE_MAX`, as a blob's needle may.
         let number = ((at - span.start) / CHUNK_SIZE_MAX as u64).min(u64::from(span.chunk.whole_before));
         let is_last = number == u64::from(span.chunk.whole_before);
         let length = if is_last { span.last_length } else { CHUNK_SIZE_MAX as u32 };
@@ -369,7 +372,8 @@ impl<'a> Places<'a> {
         Self { parts: parts.iter(), part: 0, part_end: whole, index: 0 }
     }
 
-    /// The position of the first of `count` chunks, which begins at `start`; call it in order.
+    /// Takes a run of `count` chunks that begins at the object offset `start`. Returns the part number and the index of
+    /// its first chunk. Runs must be passed in the order of the object.
     fn next(&mut self, start: u64, count: usize) -> (u16, u32) {
         while start >= self.part_end
             && let Some(part) = self.parts.next()

@@ -1,7 +1,8 @@
-//! Changes the metadata of a stored version: tags, locks, access. Its bytes, its ETag and its time do not change.
+//! Changes the metadata of a stored version: its tags, locks, ACL or user metadata. Its bytes, its ETag and its
+//! modification time do not change.
 //!
-//! Invariants: a change is one mutation of the key's partition; the gateway checks the client's permission, and `apply`
-//! decides whether a lock allows it.
+//! Invariants: a change is one mutation of the key's partition. The gateway checks the client's permission. The index
+//! state machine (`apply`) decides whether the object's locks allow the change.
 
 use meridian_index::{Change, Operation, Outcome, VersionId};
 use meridian_types::{BucketName, FeatureLevel, ObjectKey, Timestamp};
@@ -25,7 +26,7 @@ pub struct ChangeRequest {
 }
 
 impl Objects {
-    /// Returns the version that was changed, if the bucket has versions.
+    /// Applies the change. Returns the id of the changed version if the bucket has versioning.
     ///
     /// # Errors
     /// `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `DeleteMarker`, `Locked`, `Busy`, `Unavailable`.

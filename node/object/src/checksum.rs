@@ -25,18 +25,19 @@ pub(crate) const ALGORITHM_DEFAULT: ChecksumAlgorithm = ChecksumAlgorithm::Crc64
 
 /// Computes one checksum.
 pub enum Hasher {
-    /// With the length of its value in bytes.
+    /// A CRC. The second field is the length of its value in bytes.
     Crc(Box<Crc>, usize),
     Md5(Md5),
     Sha1(Sha1),
     Sha256(Sha256),
     Sha512(Sha512),
     Xxhash64(Xxh64),
-    /// Both lengths use the same state: the flag selects 128 bits instead of 64.
+    /// The 64-bit and 128-bit variants of XXH3 use the same state. The flag is true for 128 bits.
     Xxhash3(Box<Xxh3>, bool),
 }
 
-/// The CRC algorithms, whose values can be combined from parts, with their lengths in bytes.
+/// Returns the CRC variant and the length of its value in bytes, or `None` if the algorithm is not a CRC. Only CRCs can
+/// be combined from the values of parts.
 fn crc(algorithm: ChecksumAlgorithm) -> Option<(CrcAlgorithm, usize)> {
     match algorithm {
         ChecksumAlgorithm::Crc32 => Some((CrcAlgorithm::Crc32IsoHdlc, 4)),
@@ -90,7 +91,8 @@ impl Hasher {
     }
 }
 
-/// Passes on bytes that have no expected checksum, and returns their checksum at the end.
+/// Computes the checksum of a body for which the client sent none. The returned stream yields the bytes unchanged, and
+/// the returned hook yields their checksum after the last byte.
 pub fn computed_checksum(algorithm: ChecksumAlgorithm, body: ByteStream) -> (ByteStream, BodyFinish) {
     let hasher = Arc::new(Mutex::new(Hasher::new(algorithm)));
     let feeding = Arc::clone(&hasher);
@@ -102,9 +104,9 @@ pub fn computed_checksum(algorithm: ChecksumAlgorithm, body: ByteStream) -> (Byt
     (body, finish)
 }
 
-/// Computes an object's checksum from the checksums and byte sizes of its parts, given in order. The result covers
-/// either the parts' checksums (composite) or the object's own bytes. `None` when the algorithm does not allow
-/// combining parts.
+/// Computes an object's checksum from the checksums and byte sizes of its parts, given in order. If `composite` is set,
+/// the result is the checksum of the concatenated part checksums. Otherwise it is the checksum of the object's bytes.
+/// That can be combined from parts only for CRCs, so other algorithms return `None`.
 pub(crate) fn of_parts(algorithm: ChecksumAlgorithm, composite: bool, parts: &[(Vec<u8>, u64)]) -> Option<Checksum> {
     if composite {
         let mut hasher = Hasher::new(algorithm);

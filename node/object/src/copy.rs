@@ -1,5 +1,5 @@
-//! CopyObject: a read streamed into a put. Bytes are copied, because a chunk belongs to exactly one row
-//! (reclaim-after-all-members).
+//! CopyObject: reads the source and streams it into a put. The bytes are copied and not shared, because a chunk belongs
+//! to exactly one row (reclaim-after-all-members).
 //!
 //! Invariants: a copy reads exactly one version of its source; a copy of an object onto itself must change something.
 
@@ -24,7 +24,7 @@ pub struct CopySource {
     pub key: ObjectKey,
     /// `None` selects the current version.
     pub version: Option<VersionName>,
-    /// A failed precondition is `PreconditionFailed`, also where a GET would return `NotModified`.
+    /// A failed precondition always returns `PreconditionFailed`, even where a GET would return `NotModified`.
     pub preconditions: Preconditions,
 }
 
@@ -43,12 +43,15 @@ pub struct CopyRequest {
     pub key: ObjectKey,
     pub metadata: Directive,
     pub tags: Directive,
-    /// Headers and metadata for `metadata: Replace`, tags for `tags: Replace`.
+    /// The attributes from the request. Their headers and user metadata are used only if `metadata` is `Replace`, and
+    /// their tags only if `tags` is `Replace`.
     pub attributes: Attributes,
     pub condition: Condition,
-    /// The request changes something that this crate does not check. If set, copying an object onto itself is allowed.
+    /// Set by the gateway if the copy changes something other than metadata, such as the storage class or the
+    /// encryption. Copying an object onto itself is then allowed.
     pub changes: bool,
-    /// `None` keeps the checksum of the source, or recomputes it if it is composite, because the copy has no parts.
+    /// Computes the checksum of the copy. With `None`, the copy keeps the source's checksum. A composite checksum is
+    /// recomputed, because the copy has no parts. If the source has no checksum, the default algorithm is used.
     pub digest: Option<CopyDigest>,
 }
 
@@ -65,7 +68,7 @@ impl Objects {
     /// inherit the source's encryption.
     ///
     /// # Errors
-    /// Those of `copy`; `Refused` for keys that do not match.
+    /// Those of `copy`; `Refused` if `source_key` does not match the source's encryption.
     pub async fn copy_with_keys(
         &self,
         request: CopyRequest,
@@ -75,7 +78,7 @@ impl Objects {
         self.copy_up_to(PART_SIZE_MAX, request, source_key, requested).await
     }
 
-    /// `copy_with_keys` of at most `size_max` bytes.
+    /// Like `copy_with_keys`, but the source may have up to `size_max` bytes.
     pub(crate) async fn copy_up_to(
         &self,
         size_max: u64,
@@ -142,7 +145,7 @@ fn copied_attributes(request: &CopyRequest, source: &Attributes) -> Attributes {
 }
 
 impl Inner {
-    /// The source's row and its key, if its preconditions hold.
+    /// Checks the preconditions on the source. Returns the source's row, and its data key if it is encrypted.
     pub(crate) async fn copy_source(
         &self,
         source: &CopySource,

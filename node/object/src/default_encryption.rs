@@ -1,4 +1,4 @@
-//! A bucket's default encryption, in the form in which its row stores it.
+//! A bucket's default encryption. The bucket's row stores it as text in this format:
 //!
 //! ```text
 //! AES256[ bucket-key] | aws:kms[ bucket-key][ key=KEY_ID]
@@ -6,7 +6,8 @@
 //!
 //! Every write path uses the default, not only the S3 gateway, so it is stored in a form that needs no XML.
 //!
-//! Invariants: an unreadable text counts as corruption, and never causes unencrypted storage.
+//! Invariants: a text that can't be parsed is reported as corruption. It never causes an object to be stored
+//! unencrypted.
 
 use meridian_index::{BucketRow, DocumentKind};
 
@@ -17,7 +18,7 @@ const KMS: &str = "aws:kms";
 const BUCKET_KEY: &str = " bucket-key";
 const KEY_ID: &str = " key=";
 
-/// The encryption of objects whose request specifies none.
+/// The encryption that applies when a write request specifies none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefaultEncryption {
     pub method: DefaultMethod,
@@ -29,7 +30,7 @@ pub struct DefaultEncryption {
 pub enum DefaultMethod {
     /// SSE-S3.
     Managed,
-    /// SSE-KMS, under the store's own key if none is named.
+    /// SSE-KMS. Without `key_id`, the built-in key `MANAGED_KEY_ID` is used.
     Kms { key_id: Option<String> },
 }
 

@@ -14,19 +14,19 @@ use crate::read_row::index_error;
 use crate::version::shown_version;
 use crate::{ObjectError, Objects, VersionName};
 
-/// Most keys of one DeleteObjects (S3).
+/// The maximum number of keys in one DeleteObjects request, as in S3.
 pub const DELETES_IN_REQUEST_MAX: usize = 1000;
-/// The most deletes of one request that are proposed concurrently. Concurrent deletes share raft entries.
+/// The maximum number of a request's deletes that are proposed concurrently. Concurrent deletes share raft entries.
 const DELETES_IN_FLIGHT_MAX: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOutcome {
     pub stamp: Stamp,
-    /// A visible object existed before; deleting a missing one succeeds too.
+    /// Whether a visible object existed before the delete. Deleting a missing object succeeds too.
     pub existed: bool,
     /// The delete marker that was created, or the version that was removed; none in a bucket without versions.
     pub version: Option<VersionId>,
-    /// `version` is a delete marker.
+    /// Whether `version` is a delete marker.
     pub marker: bool,
 }
 
@@ -52,7 +52,8 @@ impl Objects {
     /// Deletes up to `DELETES_IN_REQUEST_MAX` keys, each separately: one result per item, in order.
     ///
     /// # Errors
-    /// `NoSuchBucket`, or `InvalidArgument` for too many; failures of single keys are in their results.
+    /// `NoSuchBucket`, or `InvalidArgument` for too many keys. The failure of a single key is reported in that key's
+    /// result.
     pub async fn delete_many(
         &self,
         bucket: &BucketName,

@@ -6,11 +6,13 @@
 //! SSE-C                                           the customer's key  ── seals ── the object's data key
 //! ```
 //!
-//! `meridian-cipher` encrypts bytes under a data key. Only the cluster key is stored. The keys for a key id are derived
-//! from it, so that every datacenter can read what another one wrote (docs/adr/0060).
+//! `meridian-cipher` encrypts bytes under a data key. The keys that seal data keys for SSE-S3 and SSE-KMS are not
+//! stored. They are derived from the cluster key, the key id and the key's version, so that every datacenter can read
+//! what another one wrote (docs/adr/0060).
 //!
-//! Invariants: a data key is sealed for its bucket, key and method, and can't be unsealed for any other; a customer's
-//! key is neither stored nor logged; a client with a wrong key learns only that access is denied.
+//! Invariants: a sealed data key is bound to its bucket, object key and encryption method, and can't be unsealed if any
+//! of them differs. A customer's key is neither stored nor logged. A client with a wrong customer key learns only that
+//! access is denied.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::default_encryption::{DefaultEncryption, DefaultMethod};
 use crate::objects::Inner;
 use crate::{KmsRefusal, ObjectError};
 
-/// The key that seals data keys of SSE-S3, and of SSE-KMS if no other is named.
+/// The id of the built-in key. It seals the data keys of SSE-S3, and those of SSE-KMS if no key id is given.
 pub const MANAGED_KEY_ID: &str = "aws/s3";
 const CUSTOMER_KEY_LENGTH: usize = 32;
 
@@ -39,11 +41,11 @@ pub enum RequestedEncryption {
     /// SSE-S3.
     Managed,
     Kms {
-        /// None for the store's own key.
+        /// `None` selects the built-in key, `MANAGED_KEY_ID`.
         key_id: Option<String>,
-        /// Base64 of JSON.
+        /// The encryption context, as Base64-encoded JSON.
         context: Option<String>,
-        /// None for the bucket's default.
+        /// The `BucketKeyEnabled` flag of S3. `None` selects the bucket's default.
         bucket_key: Option<bool>,
     },
     Customer(CustomerKey),
@@ -60,7 +62,7 @@ impl fmt::Debug for CustomerKey {
 }
 
 impl CustomerKey {
-    /// `None` unless it has 256 bits.
+    /// Returns `None` unless `bytes` has exactly 256 bits.
     pub fn new(bytes: &[u8]) -> Option<Self> {
         let mut key = Zeroizing::new([0; CUSTOMER_KEY_LENGTH]);
         if bytes.len() != CUSTOMER_KEY_LENGTH {
@@ -79,7 +81,8 @@ pub(crate) struct NewEncryption {
 }
 
 impl NewEncryption {
-    /// The ETag of plain bytes with this MD5. Only SSE-S3 exposes the MD5, as S3 does.
+    /// The ETag of an object whose plaintext has this MD5. As in S3, the ETag is the MD5 for unencrypted objects and
+    /// SSE-S3. For SSE-KMS and SSE-C, it is derived from the MD5 and the data key, and does not reveal the MD5.
     pub(crate) fn etag(this: Option<&Self>, md5: [u8; 16]) -> String {
         match this {
             Some(new) if !matches!(new.encryption.method, EncryptionMethod::Managed { .. }) => {
@@ -115,7 +118,8 @@ impl Inner {
         Ok(Some(NewEncryption { encryption, key: Arc::new(data_key) }))
     }
 
-    /// The method, the key that seals data keys, and the version of the cluster key that it derives from.
+    /// Selects the encryption of a write. Returns the method, the key that seals the data key, and the version of the
+    /// cluster key from which the sealing key is derived. Returns `None` if the object is not encrypted.
     fn chosen_method(
         &self,
         default: Option<DefaultEncryption>,
@@ -146,7 +150,7 @@ impl Inner {
         Ok(Some((EncryptionMethod::Kms { key_id, version, context, bucket_key }, sealer, cluster_key.version)))
     }
 
-    /// The data key of stored bytes; none for unencrypted ones.
+    /// Unseals the data key of a stored object. Returns `None` if the object is not encrypted.
     ///
     /// # Errors
     /// `Refused`: a customer's key that is missing, wrong or unexpected; a disabled key.
@@ -195,7 +199,8 @@ impl Inner {
         }
     }
 
-    /// Seals the data key of an object for a new object key, without re-encrypting the data. `None` for SSE-C.
+    /// Reseals an object's data key when the object is renamed from `from` to `to`. The data is not re-encrypted.
+    /// Returns `None` for SSE-C.
     ///
     /// # Errors
     /// Those of `data_key`.
@@ -241,8 +246,8 @@ fn named_key(cluster_key: &ClusterKey, name: &str, version: u32) -> ClusterKey {
     sealer
 }
 
-/// The name of a KMS key in the forms that clients use: `arn:aws:kms:REGION:ACCOUNT:key/NAME`, `…:alias/NAME` or the
-/// name alone.
+/// Extracts the name of a KMS key from its id. Clients send the id as `arn:aws:kms:REGION:ACCOUNT:key/NAME`,
+/// `…:alias/NAME` or the name alone.
 pub fn key_name(id: &str) -> &str {
     let Some(rest) = id.strip_prefix("arn:") else { return id };
     let resource = rest.splitn(5, ':').last().unwrap_or(rest);

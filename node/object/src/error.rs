@@ -1,6 +1,6 @@
 //! The errors of object operations, with S3's names where S3 has one.
 //!
-//! Invariants: each variant implies what the client can do next. Messages contain no needle cookie, no secret and no
+//! Invariants: the variant determines what the client can do next. Messages contain no needle cookie, no secret and no
 //! file path of this node.
 
 use meridian_index::UserRefusal;
@@ -32,7 +32,7 @@ pub enum ObjectError {
     NoSuchKey { bucket: BucketName, key: ObjectKey },
     #[error("there is no such version of {key}")]
     NoSuchVersion { key: ObjectKey, version: VersionName },
-    /// The requested object is a delete marker. `named`: the request named this version.
+    /// The requested object is a delete marker. `named` is true if the request specified this version id.
     #[error("{version} of {key} is a delete marker")]
     DeleteMarker { key: ObjectKey, version: VersionName, named: bool, last_modified_unix_ms: u64 },
     /// A legal hold or a retention forbids the operation.
@@ -51,8 +51,8 @@ pub enum ObjectError {
          just moved); an upload that began elsewhere must begin again"
     )]
     HomeElsewhere { bucket: BucketName, home: String },
-    /// Writes that the session has seen elsewhere did not arrive within the time limit (session-waits-for-token). The
-    /// gateway responds with 503, or reads at `origin`.
+    /// Writes that the client has already seen in another datacenter did not arrive here within the time limit
+    /// (session-waits-for-token). The gateway responds with 503, or reads at `origin`.
     #[error("{reason}")]
     SessionBehind { origin: Option<DatacenterId>, reason: String },
     #[error("part {0} is missing or its ETag differs")]
@@ -72,7 +72,7 @@ pub enum ObjectError {
     /// The bucket or its owner has reached its quota (403). The text states the usage and the limit.
     #[error("{0}")]
     QuotaExceeded(String),
-    /// More than 5 GiB in one copy.
+    /// The source of a copy request is larger than 5 GiB.
     #[error("a copy source of {size} bytes is larger than the {size_max} that one copy takes")]
     CopySourceTooLarge { size: u64, size_max: u64 },
     /// A copy of an object onto itself that changes nothing.
@@ -83,7 +83,8 @@ pub enum ObjectError {
     /// A checksum that the gateway verified during the transfer does not match. Returned by a `BodyFinish` hook.
     #[error("the {algorithm} checksum does not match the body")]
     ChecksumMismatch { algorithm: String },
-    /// An error of the gateway that a `BodyFinish` hook passes through unchanged: (S3 code, message).
+    /// An error of the gateway that a `BodyFinish` hook passes through unchanged, or a refusal by this crate. Contains
+    /// the S3 error code and the message.
     #[error("{code}: {message}")]
     Refused { code: &'static str, message: String },
     #[error("the body has {received} bytes, but {expected} were announced")]
@@ -109,10 +110,10 @@ pub enum ObjectError {
     /// A refused change of a user or group.
     #[error("user or group {name:?}: {}", refusal_text(*.refusal))]
     UserRefused { name: String, refusal: UserRefusal },
-    /// Above a limit of this node: slow down and retry (503).
+    /// A limit of this node is exceeded. The client should slow down and retry (503).
     #[error("over a limit: {0}")]
     Busy(&'static str),
-    /// Not possible now (503 with Retry-After); a mutation may have happened or not.
+    /// The operation is not possible now (503 with Retry-After). A mutation may or may not have been committed.
     #[error("unavailable: {reason}")]
     Unavailable { reason: String, retry_after_s: u32 },
     /// The write is durable in `region` and is kept, but `datacenters` did not confirm in time that they have it

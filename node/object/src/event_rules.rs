@@ -1,17 +1,17 @@
 //! Event rules: which changes of a bucket's objects are sent to which webhook. The bucket's configuration stores them
-//! as JSON; the S3 gateway shows them in S3's form.
+//! as JSON; the S3 gateway presents them as an S3 notification configuration.
 //!
 //! ```text
 //! {"version":1,"rules":[{"id":"a","webhook":"orders","events":["s3:ObjectCreated:*"],"prefix":"in/","suffix":"",
 //!   "added_unix_ms":1790000000000}]}
 //! ```
 //!
-//! A rule only names a webhook. Its address is in each node's configuration, so that bucket owners can't make nodes
-//! send requests to arbitrary addresses (ADR 0215). This module sends nothing; `meridian-events` does.
+//! A rule only names a webhook. The webhook's address is in each node's configuration, so that bucket owners can't make
+//! nodes send requests to arbitrary addresses (ADR 0215). This module sends nothing; `meridian-events` does.
 //!
 //! Invariants: rule ids are unique in a bucket, because delivery progress is stored under them. A rule can name only
-//! events that Meridian sends. A rule keeps the time when it was added, even when it is edited. So a datacenter that
-//! learns of the rule late misses none of its events.
+//! events that Meridian sends. A rule keeps the time when it was added, even when it is edited. Delivery starts from
+//! that time, so a datacenter that receives the rule late misses none of its events.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ObjectError, Objects};
 
-/// From this level on every node understands the rules.
+/// The feature level from which every node understands event rules.
 const LEVEL: FeatureLevel = FeatureLevel(2);
-/// Most rules of a bucket (S3).
+/// The maximum number of rules of a bucket, as in S3.
 pub const EVENT_RULES_MAX: usize = 100;
 /// Longest id, in bytes.
 const ID_LENGTH_MAX: usize = 255;
@@ -37,8 +37,9 @@ const START_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT;
 const VERSION: u32 = 1;
 const ARGUMENT: &str = "event rule";
 
-/// `WRITTEN` and `EVENTS` list the events that rules can name, without `s3:`. The log does not distinguish the three in
-/// `WRITTEN`, so a rule for one of them gets all three, as `ObjectCreated:Put`.
+/// `WRITTEN` and `EVENTS` list the events that rules can name, without `s3:`. The replication log does not distinguish
+/// the three events in `WRITTEN`. A rule that names one of them therefore matches all three, and each is sent as
+/// `ObjectCreated:Put`.
 static WRITTEN: [&str; 3] = ["ObjectCreated:Put", "ObjectCreated:Post", "ObjectCreated:Copy"];
 static EVENTS: [(EventKind, &str); 6] = [
     (EventKind::Completed, "ObjectCreated:CompleteMultipartUpload"),
@@ -58,9 +59,9 @@ pub struct EventRule {
     pub id: String,
     /// The name of a webhook in the configuration of the nodes.
     pub webhook: String,
-    /// Such as `s3:ObjectCreated:*`.
+    /// Event names or patterns, such as `s3:ObjectCreated:*`.
     pub events: Vec<String>,
-    /// Keys must begin and end with these strings. An empty string matches every key.
+    /// An object key must begin with `prefix` and end with `suffix`. An empty string matches every key.
     #[serde(default)]
     pub prefix: String,
     #[serde(default)]
@@ -132,7 +133,8 @@ impl EventRule {
     }
 }
 
-/// Whether `s3:ObjectCreated:*` or a whole name covers an event.
+/// Whether `pattern` matches the event `name`. A pattern is a full event name, or a wildcard such as
+/// `s3:ObjectCreated:*`.
 fn matches(pattern: &str, name: &str) -> bool {
     let Some(pattern) = pattern.strip_prefix("s3:") else { return false };
     match pattern.strip_suffix('*') {
@@ -160,7 +162,8 @@ fn parse(text: &str) -> Result<Vec<EventRule>, String> {
     }
 }
 
-/// Sets the time when each rule was added: the time of the known rule with the same id, or else the current time.
+/// Sets `added_unix_ms` in each rule. If `known` has a rule with the same id, that rule's time is kept. A new rule gets
+/// the current time.
 fn keep_times(rules: &mut [EventRule], known: &[EventRule], now_unix_ms: u64) {
     for rule in rules {
         let known = known.iter().find(|known| known.id == rule.id);
@@ -184,8 +187,8 @@ impl Objects {
     /// Replaces all event rules of a bucket.
     ///
     /// # Errors
-    /// `InvalidArgument` that names the rule and what is wrong with it; `NoSuchBucket`, `Busy`, `Unavailable`: also
-    /// while a datacenter runs an older release.
+    /// `InvalidArgument` that names the rule and what is wrong with it; `NoSuchBucket`, `Busy`, `Unavailable`.
+    /// `Unavailable` is also returned while a datacenter runs an older release.
     pub async fn set_event_rules(&self, name: &BucketName, rules: Vec<EventRule>) -> Result<(), ObjectError> {
         let revised = self.revise_event_rules(name, |known| {
             known.clone_from(&rules);

@@ -1,8 +1,8 @@
 //! Objects with a time to live of their own: files that were written with `ttl=`.
 //!
-//! The expiry time is part of the object's metadata, so it is replicated to every datacenter and kept in copies. Reads
-//! no longer return the object after that time. The lifecycle worker then deletes the object, but it looks for such
-//! objects only in buckets that are marked with the document `ExpiringObjects`.
+//! The expiry time is part of the object's metadata, so it is replicated to every datacenter and is kept when the
+//! object is copied. Reads no longer return the object after that time. The lifecycle worker then deletes the object,
+//! but it looks for such objects only in buckets that are marked with the configuration document `ExpiringObjects`.
 //!
 //! Invariant: a bucket is marked before its first expiring object is written, so the worker misses none.
 
@@ -17,7 +17,7 @@ use crate::{ObjectError, Objects};
 const METADATA: &str = "meridian-expires-ms";
 /// The content of the document that marks a bucket.
 const MARK: &str = "true";
-/// From this level on every datacenter deletes expired objects.
+/// The feature level from which every datacenter deletes expired objects.
 const LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// When an object with these attributes expires, in milliseconds since the Unix epoch.
@@ -39,7 +39,7 @@ impl Objects {
     /// such a file, or an object on which an S3 client has set the expiry metadata.
     ///
     /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`: also while a datacenter runs an older release.
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
     pub(crate) async fn mark_if_expiring(
         &self,
         bucket: &BucketRow,

@@ -26,7 +26,7 @@ use crate::session::check_key_version;
 use crate::user::{ADMINISTRATOR, unsealed_text};
 use crate::{ObjectError, Objects};
 
-/// The most cached access keys; above it the whole cache is cleared.
+/// The maximum number of cached access keys. When it would be exceeded, all cached keys are removed.
 const IDENTITIES_MAX: usize = 4096;
 
 /// A user as a request sees it.
@@ -43,12 +43,13 @@ pub struct Identity {
     pub admin: bool,
     /// Its IAM path within the account, with slashes at both ends; empty for users created by the administrator.
     pub path: String,
-    /// The documents of its own policies, of those attached to it, and of its groups'.
+    /// The policy documents that apply to the user: its inline policies, its attached policies, and the policies of its
+    /// groups.
     pub policies: Vec<Arc<str>>,
     pub created_unix_ms: u64,
     /// The tags of the user and of its session.
     pub tags: BTreeMap<String, String>,
-    /// The name of the session that assumed a role; name and path are then the role's.
+    /// The session name, if the caller has assumed a role. `name` and `path` are then those of the role.
     pub role_session: Option<String>,
 }
 
@@ -72,12 +73,12 @@ impl Identity {
         }
     }
 
-    /// Whether it is an account of its own, which has all rights to its own resources.
+    /// Whether this user is itself an account. An account has all rights to its own resources.
     pub fn is_account(&self) -> bool {
         self.account == self.id
     }
 
-    /// Whether an account created it with the IAM API.
+    /// Whether this user was created by an account through the IAM API.
     pub fn is_member(&self) -> bool {
         !self.path.is_empty()
     }
@@ -147,7 +148,7 @@ impl Identities {
 }
 
 impl Objects {
-    /// The user of an access key; `None` when there is no such key, or when it or its user is disabled.
+    /// The user of an access key; `None` when there is no such key, or when the key or its user is disabled.
     ///
     /// # Errors
     /// `Unavailable` when the catalog can't be read; `Storage` for a secret that was not sealed by this cluster.
@@ -193,7 +194,7 @@ impl Objects {
         Ok(ExplainedUser { identity: Arc::new(with_policies(row, texts)), policies })
     }
 
-    /// The active user with a canonical id, as far as this node has applied the catalog.
+    /// The active user with this canonical id. It is read from this node's replica of the catalog, which may lag.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
@@ -298,7 +299,8 @@ pub(crate) fn identity(view: &impl KvRead, user: UserRow) -> Result<Identity, Ob
 fn with_policies(user: UserRow, policies: Vec<Arc<str>>) -> Identity {
     let account = user.account().to_owned();
     let profile = user.profile;
-    // A member that an account created is stored under its unique id. Its display name is its name in that account.
+    // A user that was created through the IAM API is stored under its unique id, not its name. Its name within the
+    // account is stored as the display name.
     let name = if profile.is_member() { profile.display_name.clone() } else { user.name };
     Identity {
         name,

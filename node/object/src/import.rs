@@ -22,7 +22,7 @@ use crate::read_row::index_error;
 use crate::user::random;
 use crate::{BodyFinish, ByteStream, ObjectError, Objects, RequestedEncryption, VersionName};
 
-/// From this level on, all datacenters understand imports.
+/// The feature level from which all datacenters understand imports.
 const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The preferred position of an imported version among the rows of its key. Another version may already occupy it.
@@ -30,12 +30,12 @@ const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
 pub enum ImportedSlot {
     /// The version's id at the source is `null`, or the source has no versions.
     Null,
-    /// Among versions of its key with the same time, the oldest has rank 1.
+    /// `rank` orders the versions of a key that have the same modification time. The oldest has rank 1.
     Version { rank: u16 },
 }
 
 impl ImportedSlot {
-    /// The id that a version in this row has here.
+    /// The version id that Meridian uses for a version at this position.
     pub fn version_id(self, modified_ms: u64) -> VersionId {
         match self {
             Self::Null => VersionId::Null,
@@ -44,13 +44,13 @@ impl ImportedSlot {
     }
 }
 
-/// A version of the source.
+/// An object version that is read from the source store.
 pub struct ImportedVersion {
     pub key: ObjectKey,
     pub slot: ImportedSlot,
-    /// When it was last modified at the source, since 1970.
+    /// When it was last modified at the source, in milliseconds since 1970.
     pub modified_ms: u64,
-    /// Its id at the source, unless that is `null` or has the form of our own ids.
+    /// The version id at the source. It is `None` if that id is `null` or has the same format as Meridian's own ids.
     pub version_id: Option<String>,
     /// `None`: a delete marker.
     pub body: Option<ImportedBody>,
@@ -62,13 +62,13 @@ pub struct ImportedBody {
     pub bytes: ByteStream,
     /// Bytes.
     pub size: u64,
-    /// Without quotes. It is kept as it is.
+    /// The ETag at the source, without quotes. It is stored unchanged.
     pub etag: String,
     /// The MD5 of all bytes, if the source reports it.
     pub md5: Option<[u8; 16]>,
     /// Empty unless the object was uploaded in parts.
     pub parts: Vec<PartSize>,
-    /// Verifies the bytes after the last one, and returns the checksums that the source has.
+    /// Called after the last byte. Verifies the data, and returns the checksums that the source reports.
     pub finish: BodyFinish,
 }
 
@@ -115,8 +115,8 @@ impl Objects {
         };
         let (partition, seen) = (inner.partition(bucket.id, &key), greatest_stamp(&chunks));
         let proposed_chunks = ProposedChunks::new(inner, chunks);
-        // The import may have ended during the transfer. The delete markers that record clients' deletes are removed at
-        // that point, so this write could bring back a deleted object.
+        // The import may have ended during the transfer. The delete markers that record clients' deletes are removed
+        // when an import ends, so this write could bring back a deleted object.
         if !inner.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
             proposed_chunks.discard();
             return Err(ObjectError::unavailable("the import of this bucket has ended meanwhile"));
@@ -178,8 +178,9 @@ impl Objects {
         let named = |row: &ObjectVersion| row.original.as_ref().and_then(|original| original.version_id.clone());
         let is_here = match version_id {
             Some(id) => taken.iter().any(|row| named(row).as_deref() == Some(id)),
-            // A version without an id is recognised by its content, at its own position or a later one. A tombstone at
-            // its position means that a client has deleted it.
+            // A version without an id is recognised by its ETag. It may be at its preferred position, or at a later one
+            // if that position was occupied. A tombstone at the preferred position means that a client has deleted the
+            // version.
             None => taken.iter().any(|row| match row.version {
                 VersionId::Stamp(place) if row.kind == VersionKind::Tombstone => {
                     place == imported_place(modified_ms, rank)
@@ -230,7 +231,8 @@ impl Objects {
         }
     }
 
-    /// Removes the delete marker of a key from a bucket without versions: it was needed only during the import.
+    /// Removes a key's delete marker from a bucket without versioning. The marker was needed only to keep the import
+    /// from restoring a deleted object.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -279,7 +281,7 @@ impl Objects {
     /// text that describes the import. The document stores the sealed secret, followed by the text.
     ///
     /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`: also while a datacenter runs an older release.
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
     pub async fn set_import(
         &self,
         name: &BucketName,
@@ -316,7 +318,8 @@ impl Objects {
         hex::encode(keys.seal(Purpose::SecretKey, SEALING_CONTEXT, secret.as_bytes(), random::<NONCE_LENGTH>()))
     }
 
-    /// The secret key of the store that a bucket is imported from, and the text of `set_import`.
+    /// Returns the secret key of the bucket's source store and the text that `set_import` stored, or `None` if the
+    /// bucket has no import.
     ///
     /// # Errors
     /// `Storage` if the secret was not sealed by this cluster.
@@ -352,8 +355,8 @@ pub(crate) fn is_annotated(row: &ObjectVersion) -> bool {
     row.body().is_some_and(|body| body.annotations.is_some())
 }
 
-/// The encryption context of a source's secret key. No access key has this form, so a user's sealed secret can't be
-/// opened in this context.
+/// The encryption context of a source's secret key. A user's secret key is sealed with the access key as its context.
+/// No access key equals this string, so a user's secret can't be opened as a source's secret.
 const SEALING_CONTEXT: &str = "import/";
 
 /// Whether the secret key of a bucket's source is sealed under this version of the cluster key.
@@ -363,8 +366,8 @@ pub(crate) fn is_sealed_under(bucket: &BucketRow, version: u32) -> bool {
     sealed.is_some_and(|sealed| key_version(&sealed) == Ok(version))
 }
 
-/// The id of a version at its source, if clients can use it here. An id in the form of our own ids would name another
-/// version (ADR 0158).
+/// The id of a version at its source, if clients can use it here. An id with the same format as Meridian's own ids is
+/// dropped, because it would name another version (ADR 0158).
 fn kept_id(id: &str) -> Option<String> {
     match id.parse() {
         Ok(VersionName::Original(id)) => Some(id),
@@ -392,8 +395,8 @@ impl Inner {
         if bucket.settings.object_lock.is_none() {
             (attributes.retention, attributes.legal_hold) = (None, None);
         }
-        // The chunks of an encrypted object are numbered from the start of their part, but imported chunks are cut
-        // without regard to parts. So the object is stored as a single part.
+        // The chunks of an encrypted object are numbered from the start of their part, but an import splits the data
+        // into chunks without regard to parts. So an encrypted object is stored as a single part.
         let parts = if new.is_some() { Vec::new() } else { parts };
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
         let stored = store_body(self, self.code_of(bucket), bytes, Some(size), OBJECT_SIZE_MAX, cipher).await?;

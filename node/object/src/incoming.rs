@@ -1,8 +1,8 @@
 //! Gathers the bytes of an incoming body into chunks; the memory reserved grows with what arrives.
 //!
-//! A chunk starts with a small memory reservation. Once that is full, memory for the whole chunk is reserved. When
-//! memory is short, only fast clients get or keep the large reservation. Data of slower clients is gathered on disk
-//! (`spool`), and needs memory only when the chunk is complete.
+//! A chunk starts with a small memory reservation. Once the received bytes fill it, memory for the whole chunk is
+//! reserved. When memory is short, only fast clients get or keep the large reservation. Data of slower clients is
+//! gathered on disk (`spool`), and needs memory only when the chunk is complete.
 //!
 //! Invariants: no memory is held before the first byte of a chunk has arrived. A body that waits for memory holds at
 //! most a small reservation, so bodies can't deadlock. A chunk has the same bytes whether it was gathered in memory or
@@ -20,11 +20,13 @@ use crate::memory::{MEMORY_WAIT, SMALL_SIZE_MAX, TransferMemory, trim};
 use crate::objects::Inner;
 use crate::{ByteStream, ObjectError, StreamError};
 
-/// The longest pause of a client within its body.
+/// A body fails if the client sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// While memory is short, a client that fills a small piece within this time gets the memory of a whole chunk.
+/// While memory is short, a client must fill the small reservation within this time to get the memory for a whole
+/// chunk.
 const SMALL_FILL_TIME_MAX: Duration = Duration::from_millis(100);
-/// While memory is short, how long a chunk in memory may take to fill, and how long its client may pause.
+/// While memory is short, a chunk is moved to disk if it takes longer than `FILL_TIME_MAX` to fill, or if its client
+/// pauses for `PAUSE_MAX`.
 const FILL_TIME_MAX: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The size of the pieces in which a slow client's data is written to disk.
@@ -44,7 +46,7 @@ pub(crate) struct Incoming {
     body: ByteStream,
     rest: Bytes,
     ended: bool,
-    /// The MD5 of all bytes taken; none if the caller needs none.
+    /// The MD5 of all bytes read so far; `None` if the caller does not need it.
     md5: Option<BodyMd5>,
     /// How many copies of each byte are in memory until it is stored.
     copies: usize,
@@ -73,7 +75,7 @@ impl Incoming {
         self.md5.expect("the body was hashed").finish().await
     }
 
-    /// Up to `size` bytes; fewer only at the end of the body.
+    /// Reads `size` bytes and reserves memory for them. Returns fewer bytes only at the end of the body.
     ///
     /// # Errors
     /// `Body`, `Busy`, `Unavailable`.
@@ -102,7 +104,7 @@ impl Incoming {
         Ok(Gathered { bytes, permit: whole })
     }
 
-    /// Up to `size` bytes in one piece, without a reservation of memory; fewer only at the end of the body.
+    /// Reads `size` bytes into one buffer, without reserving memory. Returns fewer bytes only at the end of the body.
     pub(crate) async fn take(&mut self, size: usize) -> Result<Bytes, ObjectError> {
         self.receive().await?;
         if self.rest.len() >= size || self.ended {
@@ -121,8 +123,8 @@ impl Incoming {
         Ok(gathered.freeze())
     }
 
-    /// The memory for `size` bytes of a chunk, including what is held for their hash. The tags of encrypted chunks are
-    /// ignored (0.02 %).
+    /// The memory for `size` bytes of a chunk, including the buffer of the MD5 hasher. The authentication tags of
+    /// encrypted chunks are not counted (0.02 %).
     fn cost(&self, size: usize) -> usize {
         self.copies * size + self.md5.as_ref().map_or(0, |_| size.min(UNHASHED_SIZE_MAX))
     }
@@ -157,7 +159,8 @@ impl Incoming {
         Ok(true)
     }
 
-    /// Gathers the rest of a chunk on disk, after its first `bytes`. `permit` covers these bytes.
+    /// Continues to gather a chunk on disk. `bytes` is the part that was already received, and `permit` is its memory
+    /// reservation.
     async fn spool(
         &mut self,
         inner: &Inner,
@@ -206,7 +209,7 @@ impl Incoming {
         if self.receive_within(SILENCE_MAX).await? { Ok(()) } else { Err(silent()) }
     }
 
-    /// Like `receive`, for `wait` at most; returns false if nothing arrived.
+    /// Like `receive`, but waits at most `wait`; returns false if nothing arrived.
     async fn receive_within(&mut self, wait: Duration) -> Result<bool, ObjectError> {
         while self.rest.is_empty() && !self.ended {
             match tokio::time::timeout(wait, self.body.next()).await {

@@ -3,7 +3,8 @@
 //! The list contains no key material. A key's versions are derived from the cluster key (`encryption`), so a node with
 //! an outdated list can still read objects.
 //!
-//! Invariants: a key that is not in the list can't be used for sealing; unsealing is refused only for a disabled key.
+//! Invariants: a key that is not in the list can't be used to encrypt (seal) new data. Decryption is refused only if
+//! the key is disabled.
 
 use std::fmt;
 
@@ -27,14 +28,14 @@ pub trait KmsKeys: fmt::Debug + Send + Sync + 'static {
     /// `NotFound`, `Disabled`, `Unavailable`.
     fn version_to_seal(&self, name: &str) -> Result<u32, KmsRefusal>;
 
-    /// Whether data sealed under a key may be opened.
+    /// Checks that data encrypted under this key may be decrypted.
     ///
     /// # Errors
     /// `Disabled`.
     fn check_open(&self, name: &str) -> Result<(), KmsRefusal>;
 }
 
-/// Accepts every key name at its first version: for stores without a list.
+/// The implementation for stores without a key list. It accepts every key name, and always returns version 1.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct EveryKey;
 

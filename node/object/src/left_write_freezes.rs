@@ -2,17 +2,17 @@
 //! (freeze-bucket-everywhere).
 //!
 //! A write freeze blocks a bucket's writes during an attempt, which is one try to delete the bucket or to move its
-//! home. Each node checks the freezes periodically. It aborts the attempts that it coordinated before its last restart.
-//! The catalog's leader also aborts attempts of other nodes that have lasted for `ABANDONED_AFTER`. An attempt can
-//! commit only while it holds its write freeze in the catalog, so lifting that freeze aborts it. The leader of a frozen
-//! partition queries the attempt's datacenter for the outcome, and lifts the freeze when the attempt is over. So
-//! lifting needs no notification, and does not rely on clocks. The write freezes of a deleted bucket are permanent: the
-//! partition records this once, and later rounds skip them.
+//! home. Each node checks the freezes periodically. A node aborts the attempts that it started but no longer runs, for
+//! example because it has restarted. The catalog's leader also aborts attempts of other nodes that have lasted for
+//! `ABANDONED_AFTER`. An attempt can commit only while it holds its write freeze in the catalog, so lifting that freeze
+//! aborts it. The leader of a frozen partition queries the attempt's datacenter for the outcome, and lifts the freeze
+//! when the attempt is over. So lifting needs no notification, and does not rely on clocks. The write freezes of a
+//! deleted bucket are permanent: the partition records this once, and later rounds skip them.
 //!
 //! Invariants: a write freeze is lifted only after the coordinating datacenter's catalog has reported the outcome.
-//! While that catalog is unreachable the freeze stays, because the change may have been committed. Each round checks at
-//! most `PAGE_WRITE_FREEZES` per partition, and sends one request per attempt. It skips a datacenter that has already
-//! failed to respond in that round.
+//! While that catalog is unreachable the freeze stays, because the change may have been committed. Each periodic check
+//! (a round) examines at most `PAGE_WRITE_FREEZES` freezes per partition, and sends one request per attempt. If a
+//! datacenter fails to respond, its other attempts are skipped in that round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +33,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// An attempt of another node that is undecided for this long counts as abandoned. If it is still running, its commit
 /// is refused.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
-/// The most open write freezes that one round checks in a partition.
+/// The maximum number of write freezes that one round checks in a partition. Permanent ones are not counted.
 const PAGE_WRITE_FREEZES: usize = 512;
 
 /// The write freezes in partitions that this node leads.
@@ -45,7 +45,7 @@ struct Standing {
 }
 
 impl Objects {
-    /// Lifts abandoned write freezes, until `stop`.
+    /// Lifts abandoned write freezes periodically, until `stop` completes.
     pub async fn lift_left_write_freezes(&self, stop: impl Future<Output = ()>) {
         let mut rounds = Rounds::default();
         tokio::pin!(stop);
@@ -65,7 +65,8 @@ impl Objects {
 /// State that is kept between rounds.
 #[derive(Default)]
 struct Rounds {
-    /// Since when this node, as the catalog's leader, has seen each attempt of another node as undecided.
+    /// For each undecided attempt of another node, the time when this node first saw it. Only the catalog's leader
+    /// tracks this.
     undecided: BTreeMap<(BucketId, WriteFreezeAttempt), Instant>,
     /// The bucket after which each partition's next page starts.
     after: BTreeMap<PartitionId, BucketId>,
@@ -153,7 +154,7 @@ impl Rounds {
     }
 }
 
-/// The attempts that hold the catalog's write freeze, as this node has applied it.
+/// The attempts that hold the catalog's write freeze, according to this node's replica of the catalog.
 fn undecided(inner: &Inner) -> Result<Vec<(BucketId, WriteFreezeAttempt)>, ObjectError> {
     let catalog = inner.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
     let (mut after, mut found) = (None, Vec::new());
@@ -169,7 +170,7 @@ fn undecided(inner: &Inner) -> Result<Vec<(BucketId, WriteFreezeAttempt)>, Objec
     }
 }
 
-/// Queries the outcome of an attempt, and lifts its write freezes in `partitions` if it is over.
+/// Queries the outcome of an attempt, and lifts its write freezes in `partitions` if the attempt is over.
 async fn settle(
     inner: &Inner,
     bucket: BucketId,

@@ -1,13 +1,14 @@
 //! Object operations: the storage interface of the gateways, one file per operation. Bytes are streamed both ways: a
-//! body is cut into chunks, and each chunk is durable in a volume before its reference is proposed to the key's
+//! body is split into chunks, and each chunk is durable in a volume before its reference is proposed to the key's
 //! partition.
 //!
-//! This crate parses no protocol, authenticates no client and owns no durable format: bytes belong to
-//! `meridian-volume`, rows to `meridian-index`, raft to `meridian-meta`. It reaches other datacenters only through
+//! This crate does not parse protocols or authenticate clients. `meridian-volume` stores the bytes, `meridian-index`
+//! defines the rows, and `meridian-meta` runs the raft groups. This crate reaches other datacenters only through
 //! `RemoteBytes` and `RemoteBuckets`.
 //!
 //! Invariants: an operation that returns `Ok` is durable. An operation that returns an error other than `Unavailable`
-//! has changed nothing visible. A body that fails in any way commits nothing. Bytes are verified before they are sent.
+//! or `NotAcknowledged` has changed nothing visible. If a body fails in any way, nothing is committed. Bytes are
+//! verified before they are sent.
 
 mod ack;
 mod assembled;

@@ -1,9 +1,9 @@
-//! Lifecycle rules: which objects a bucket's owner wants to be deleted, and when. This module has the rules and their
-//! evaluation for the versions of a key, as pure functions; `worker` reads the rows and acts.
+//! Lifecycle rules: which objects a bucket's owner wants to be deleted, and when. This module defines the rules. `walk`
+//! evaluates them for the versions of a key, without I/O. `worker` reads the rows and performs the resulting actions.
 //!
 //! A version is expired by the datacenter that wrote it. Another datacenter expires it only when it is overdue by
-//! `grace`. So an expiry leaves one delete marker instead of one per datacenter, and versions still expire when a
-//! datacenter is lost.
+//! `Clock::grace_ms`. So an expiry leaves one delete marker instead of one per datacenter, and versions still expire
+//! when a datacenter is lost.
 //!
 //! Invariants: each action carries the stamp of the version that it was decided for, and is refused if a newer version
 //! was written since. No action is taken on a version whose position in its key's history is unknown.
@@ -24,12 +24,12 @@ pub const DAY_MS: u64 = 24 * 3600 * 1000;
 pub struct LifecycleRule {
     pub id: String,
     pub filter: LifecycleFilter,
-    /// For the current version.
+    /// When the current version expires.
     pub expiration: Option<Expiry>,
     /// Removes a delete marker if no other version is left.
     pub lone_markers: bool,
     pub noncurrent: Option<NoncurrentExpiry>,
-    /// Days after which an incomplete upload is aborted.
+    /// The number of days after which an incomplete upload is aborted.
     pub abort_days: Option<u32>,
 }
 
@@ -38,9 +38,9 @@ pub struct LifecycleRule {
 pub struct LifecycleFilter {
     pub prefix: String,
     pub tags: Vec<(String, String)>,
-    /// Bytes; exclusive.
+    /// The object must be larger than this many bytes.
     pub size_above: Option<u64>,
-    /// Bytes; exclusive.
+    /// The object must be smaller than this many bytes.
     pub size_below: Option<u64>,
 }
 
@@ -75,14 +75,15 @@ impl LifecycleFilter {
     }
 }
 
-/// The due time of an action that happens `days` after `from_unix_ms`. With real days it is rounded up to midnight UTC
-/// (S3). With the shorter days of tests it is not rounded.
+/// The due time of an action that happens `days` after `from_unix_ms`. `day_ms` is the length of a day, which tests
+/// shorten. If it is `DAY_MS`, the time is rounded up to midnight UTC, as in S3.
 pub fn due_unix_ms(from_unix_ms: u64, days: u32, day_ms: u64) -> u64 {
     let due = from_unix_ms.saturating_add(u64::from(days).saturating_mul(day_ms));
     if day_ms == DAY_MS { due.div_ceil(DAY_MS).saturating_mul(DAY_MS) } else { due }
 }
 
-/// The earliest time at which the current version of a key expires, with real days, and the rule that causes it.
+/// Returns the earliest time at which the current version of a key expires, and the id of the rule that causes it. This
+/// always uses 24-hour days.
 pub fn expiry_of<'r>(
     rules: &'r [LifecycleRule],
     key: &str,

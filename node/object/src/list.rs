@@ -21,10 +21,10 @@ pub struct ListRequest {
     pub prefix: String,
     /// An empty delimiter counts as none.
     pub delimiter: Option<String>,
-    /// Exclusive: only keys and common prefixes above it are listed.
+    /// Only keys and common prefixes that sort after this value are listed.
     pub after: Option<String>,
-    /// The most entries and common prefixes together, limited to `LIST_PAGE_MAX`; 0 gives an empty page that is not
-    /// truncated.
+    /// The maximum number of entries and common prefixes together. It is capped at `LIST_PAGE_MAX`. 0 gives an empty
+    /// page that is not truncated.
     pub limit: usize,
 }
 
@@ -34,15 +34,16 @@ pub struct ListPage {
     pub entries: Vec<Box<ListedObject>>,
     pub common_prefixes: Vec<String>,
     pub truncated: bool,
-    /// The last key or common prefix of a truncated page: the next `after`.
+    /// The last key or common prefix of a truncated page. Pass it as `after` to get the next page.
     pub next: Option<String>,
 }
 
 impl Objects {
-    /// One page over all partitions, each read at an index taken after the request arrived (listing-complete-or-error).
+    /// Returns one page of a bucket's objects. Every partition is read at a raft read index that is taken after the
+    /// request arrived (listing-complete-or-error).
     ///
     /// # Errors
-    /// `NoSuchBucket`; `Unavailable` when one partition can't be read: never a partial page.
+    /// `NoSuchBucket`; `Unavailable` when one partition can't be read. A partial page is never returned.
     pub async fn list(&self, request: ListRequest) -> Result<ListPage, ObjectError> {
         let bucket = self.inner.bucket_row(&request.bucket).await?;
         let limit = request.limit.min(LIST_PAGE_MAX);

@@ -1,6 +1,6 @@
 //! Enforces a bucket's loss budget (`loss-within-budget`): the time span of recent writes that may be lost with this
-//! datacenter. While another datacenter lags by at most that much, a write is acknowledged at once. Otherwise the write
-//! waits until another datacenter has both its log entry and its bytes.
+//! datacenter. While the lag of at least one other datacenter is within the budget, a write is acknowledged at once.
+//! Otherwise the write waits until another datacenter has both its log entry and its bytes.
 //!
 //! `meridian_replicator::LossBudget` is consulted twice. The first check is when a write arrives, so that a write that
 //! would be refused transfers no bytes. The second is when the write is durable here.
@@ -21,7 +21,8 @@ use crate::{ObjectError, Objects, RemoteError};
 
 /// From this level on every datacenter understands the loss budget of a bucket.
 const LOSS_BUDGET_LEVEL: FeatureLevel = FeatureLevel(2);
-/// With a smaller budget most writes would wait, because other datacenters report about once a second.
+/// The smallest budget. With a smaller one most writes would wait, because other datacenters report their progress only
+/// about once a second.
 const MAX_LOSS_MS_MIN: u64 = 1_000;
 const ARGUMENT: &str = "max-loss";
 
@@ -59,8 +60,8 @@ impl Objects {
     /// Changes or removes the loss budget of a bucket.
     ///
     /// # Errors
-    /// `InvalidArgument`: less than a second, or no other datacenter stores the bucket; `NoSuchBucket`, `Busy`,
-    /// `Unavailable`: also while a datacenter runs an older release.
+    /// `InvalidArgument` if the budget is less than a second, or if no other datacenter stores the bucket.
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
     pub async fn set_loss_budget(
         &self,
         name: &BucketName,
@@ -85,7 +86,8 @@ impl Objects {
     /// Waits for a copy in another datacenter if the budget requires it.
     ///
     /// # Errors
-    /// `NotAcknowledged`: no copy exists within the time limit, and the budget refuses such writes. The write is kept.
+    /// `NotAcknowledged` if no other datacenter has the write within the time limit, and the budget's
+    /// `when_unreachable` is `Refuse`. The write is kept.
     pub(crate) async fn await_within_budget(
         &self,
         through: Timestamp,
@@ -123,14 +125,15 @@ impl Inner {
     }
 
     /// The number of other datacenters that store all bytes of a write. The parts of an upload may have been stored
-    /// under another code than the bucket has now.
+    /// under a replica code that differs from the bucket's current one.
     fn copies_of(&self, written: &Written) -> u8 {
         let records = written.volumes.iter().filter_map(|volume| self.control.volume(*volume));
         let fewest = records.map(|record| u8::try_from(record.mirrors.len()).unwrap_or(u8::MAX)).min();
         fewest.map_or(written.copies, |fewest| fewest.min(written.copies))
     }
 
-    /// Notes the budget of a bucket for the response, and refuses a write that could not be acknowledged.
+    /// The first check, when a write arrives. Records the bucket's budget in the request's trace for the second check,
+    /// and refuses the write if it is already clear that it can't be acknowledged.
     ///
     /// # Errors
     /// `Unavailable`, with advice for the operator.

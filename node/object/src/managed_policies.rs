@@ -15,7 +15,7 @@ pub struct ManagedPolicy {
     pub document: &'static str,
 }
 
-/// All of them, by name.
+/// All managed policies, sorted by name.
 pub const MANAGED_POLICIES: [ManagedPolicy; 7] = [
     ManagedPolicy {
         name: "AdministratorAccess",
@@ -78,7 +78,7 @@ pub const MANAGED_POLICIES: [ManagedPolicy; 7] = [
     },
 ];
 
-/// The policy with an ARN.
+/// Returns the managed policy that has this ARN.
 pub fn managed_policy(arn: &str) -> Option<&'static ManagedPolicy> {
     let name = arn.strip_prefix(MANAGED_ARN)?;
     MANAGED_POLICIES.iter().find(|policy| policy.name == name)

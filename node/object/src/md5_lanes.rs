@@ -21,35 +21,36 @@ use crate::ObjectError;
 
 /// The size of an MD5 block.
 const BLOCK_SIZE: usize = 64;
-/// The most bodies hashed in parallel: the lanes of the widest registers.
+/// The maximum number of bodies that are hashed in parallel. It is the number of lanes in the widest registers.
 const LANES_MAX: usize = 16;
 /// A batch of this many lanes takes half as long as a batch of `LANES_MAX`.
 const LANES_HALF: usize = 8;
-/// Bytes hashed of each body before new pieces can join.
+/// The number of bytes of each body that one step hashes. New pieces can join only between steps.
 const STEP_SIZE: usize = 64 << 10;
 /// The most pieces that wait for a lane; further ones wait for room in the queue.
 const QUEUE_MAX: usize = 256;
 
 /// Up to this size, hashing costs less than passing the data to another thread.
 const INLINE_SIZE_MAX: usize = 64 << 10;
-/// The smallest piece that is passed on before the end of a body.
+/// The smallest piece that is passed to the thread while the body is still arriving.
 const PIECE_SIZE_MIN: usize = 256 << 10;
 /// A body waits for the thread when this many of its bytes are not hashed yet.
 const WAITING_SIZE_MAX: usize = 512 << 10;
-/// The most bytes held of one body until they are hashed: the piece in the thread, and what has arrived since.
+/// The maximum number of unhashed bytes of one body in memory: the piece that the thread has, plus the bytes that have
+/// arrived since.
 pub(crate) const UNHASHED_SIZE_MAX: usize = 2 * WAITING_SIZE_MAX;
 
 /// The MD5 of a body that arrives in pieces.
 pub(crate) struct BodyMd5 {
     state: Hashed,
-    /// Bytes that are neither hashed nor in the thread. Copied, because a small piece may keep a large connection
-    /// buffer alive.
+    /// Bytes that have not been hashed or passed to the thread yet. They are copied, because a reference to a small
+    /// piece could keep a large connection buffer alive.
     waiting: Vec<u8>,
 }
 
 enum Hashed {
     Here(Md5State),
-    /// The thread has the state and a piece.
+    /// The thread is hashing a piece, and returns the state through this channel.
     Away(oneshot::Receiver<Md5State>),
 }
 
@@ -58,7 +59,7 @@ impl BodyMd5 {
         Self { state: Hashed::Here(Md5State::new()), waiting: Vec::new() }
     }
 
-    /// Adds the body's next bytes, and waits if its hash is far behind.
+    /// Adds the body's next bytes, and waits if too many bytes are not hashed yet.
     ///
     /// # Errors
     /// `Storage` if the hashing thread is not available.
@@ -289,7 +290,8 @@ mod tests {
         for bodies in 1..=2 * LANES_MAX + 1 {
             let tasks: Vec<_> = (0..bodies)
                 .map(|body| {
-                    // Lengths around the sizes of blocks, steps and pieces; pieces that end within blocks.
+                    // The lengths are close to the sizes of blocks, steps and pieces. Some pieces end in the middle of
+                    // a block.
                     let lengths = [0, 1, 64, INLINE_SIZE_MAX, INLINE_SIZE_MAX + 1, PIECE_SIZE_MIN + 7, 1_100_001];
                     let length = lengths[(body * 5 + bodies) % 7];
                     let cut = [63, 64, 1000, 70_000, 500_000][body % 5];

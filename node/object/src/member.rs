@@ -14,7 +14,7 @@ use crate::{ObjectError, Objects};
 
 /// The characters of unique ids.
 const ID_ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-/// The length after the four letters that identify the kind.
+/// The length of the random part of an id. It follows the four letters that identify the kind.
 const ID_RANDOM_LENGTH: usize = 17;
 
 /// A member to be created.
@@ -22,7 +22,7 @@ const ID_RANDOM_LENGTH: usize = 17;
 pub struct NewMember {
     pub account: String,
     pub kind: MemberKind,
-    /// The other fields of `Profile`; id, account, kind and creation time are set here.
+    /// The member's profile. `create_member` overwrites its id, account, kind and creation time.
     pub profile: Profile,
 }
 
@@ -42,7 +42,8 @@ impl Objects {
         self.existing_user(&id).await
     }
 
-    /// The members of one kind in an account, by name. Users that the administrator created for it count as its users.
+    /// The members of one kind in an account, sorted by name. This includes users that the administrator created in the
+    /// account.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -63,7 +64,7 @@ impl Objects {
     }
 }
 
-/// Such as `AIDAQ3EGRVBLJ4DJ5C7RG`: four letters for the kind, as in IAM.
+/// Generates an id such as `AIDAQ3EGRVBLJ4DJ5C7RG`. As in IAM, the first four letters identify the kind.
 fn unique_id(kind: MemberKind) -> String {
     let letters = match kind {
         MemberKind::User => "AIDA",

@@ -1,4 +1,5 @@
-//! Merges the sorted listings of the partitions ("lanes") into one page. Pure except for the lanes' fetches.
+//! Merges the sorted listings of the partitions ("lanes") into one page. The only I/O is in the fetch functions of the
+//! lanes.
 //!
 //! A lane fetches slightly more than its share of the page, and more only when it runs out, so that a page of a
 //! thousand keys does not read a thousand rows of every partition.

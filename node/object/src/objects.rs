@@ -38,10 +38,10 @@ pub struct ObjectsConfig {
     /// The number of partitions P, at least 1.
     pub partitions: u16,
     pub region: DatacenterName,
-    /// The code of buckets that specify none.
+    /// The replica code of buckets that have none of their own.
     pub default_code: ReplicaCode,
-    /// The most bytes of chunks and large pieces held in memory by all running requests; raised to what one request
-    /// needs if it is less.
+    /// The most bytes of chunks and large pieces held in memory by all running requests. A value below what one request
+    /// needs is raised to that amount.
     pub chunk_budget_bytes: usize,
     /// Where chunks of slow uploads are gathered.
     pub spool: Arc<Spool>,
@@ -82,7 +82,7 @@ pub(crate) struct Shared {
     pub(crate) meta: Meta,
     pub(crate) replicas: Replicas,
     pub(crate) control: Control,
-    /// Only for the wall time shown for uploads and parts; `meta` stamps mutations.
+    /// Used only to read the wall time. Mutations are stamped by `meta`.
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) remote: Arc<dyn RemoteBytes>,
     pub(crate) buckets: Arc<dyn RemoteBuckets>,
@@ -148,7 +148,7 @@ impl Objects {
         &self.inner.config.region
     }
 
-    /// Whether a bucket's code places a copy of its bytes in other datacenters.
+    /// Whether a bucket's replica code places a copy of its bytes in other datacenters.
     pub fn keeps_copies_elsewhere(&self, bucket: &BucketRow) -> bool {
         bucket.settings.code.unwrap_or(self.inner.config.default_code).other_datacenters() > 0
     }

@@ -1,7 +1,7 @@
-//! Preconditions of reads and their ranges (RFC 9110 §13.2.2 and §14; S3 GetObject).
+//! Preconditions and byte ranges of reads (RFC 9110 §13.2.2 and §14; S3 GetObject).
 //!
-//! Invariants: If-Match takes precedence over If-Unmodified-Since, If-None-Match over If-Modified-Since; times are
-//! compared with a resolution of seconds, as in HTTP dates.
+//! Invariants: If-Match takes precedence over If-Unmodified-Since. If-None-Match takes precedence over
+//! If-Modified-Since. Times are compared with a resolution of seconds, as in HTTP dates.
 
 use std::ops::Range;
 
@@ -75,7 +75,8 @@ impl Preconditions {
         Ok(())
     }
 
-    /// Like `check`, for the source of a copy, for which a 304 would be meaningless (S3 CopyObject).
+    /// Like `check`, but for the source of a copy. Every failure is a `PreconditionFailed`, because a 304 would be
+    /// meaningless for a copy (S3 CopyObject).
     pub(crate) fn check_source(&self, etag: &str, last_modified_unix_ms: u64) -> Result<(), ObjectError> {
         self.check(etag, last_modified_unix_ms).map_err(|error| match error {
             ObjectError::NotModified { .. } if self.if_none_match.is_some() => {
@@ -98,7 +99,7 @@ impl RangeSpec {
     /// range of an empty object selects an empty range, as in S3 and unlike in RFC 9110.
     ///
     /// # Errors
-    /// `InvalidRange` when it contains no byte of the object.
+    /// `InvalidRange` when the range contains no byte of the object.
     pub(crate) fn resolve(self, size: u64) -> Result<Range<u64>, ObjectError> {
         let range = match self {
             RangeSpec::FromTo(first, None) => first..size,

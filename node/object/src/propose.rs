@@ -1,8 +1,8 @@
-//! Proposes one mutation to its partition: under one request id, with a limited number of retries
-//! (retry-under-request-id).
+//! Proposes one mutation to its partition. Failed attempts are retried for a limited time, always with the same request
+//! id (retry-under-request-id).
 //!
 //! Invariants: a proposal whose outcome is unknown is retried only with the same request id. `Proposed::certain` is set
-//! only if the returned outcome is the only thing that any attempt has committed or can still commit.
+//! only if the result of every attempt is known, so that no attempt can have committed unnoticed or can still commit.
 
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ pub(crate) struct Proposed {
 }
 
 impl Inner {
-    /// Proposes `operation`; `seen` is the greatest stamp among its chunks (closed-before-watermark).
+    /// Proposes `operation`. `seen` is the greatest stamp among its chunks. The mutation gets a greater stamp
+    /// (closed-before-watermark).
     pub(crate) async fn propose(&self, partition: PartitionId, operation: Operation, seen: Timestamp) -> Proposed {
         match &operation {
             Operation::Put { body, .. } => self.trace.note_chunks(&body.chunks),
@@ -135,7 +136,8 @@ pub(crate) fn meta_error(error: MetaError) -> ObjectError {
     }
 }
 
-/// The client's error for an outcome that is a refusal; `None` for one that its caller has to translate.
+/// Converts an outcome that is a refusal to the client's error. Returns `None` for all other outcomes, which the caller
+/// must handle itself.
 pub(crate) fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectError> {
     Some(match outcome {
         Outcome::PreconditionFailed => ObjectError::PreconditionFailed("the object is not in the required state"),
@@ -161,7 +163,7 @@ pub(crate) fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectEr
     })
 }
 
-/// The error for an internal bug: an operation returned the outcome of another kind.
+/// The error for an internal bug: an operation returned an outcome that belongs to another kind of operation.
 pub(crate) fn unexpected(operation: &'static str, outcome: &Outcome) -> ObjectError {
     ObjectError::Storage(format!("{operation} returned {outcome:?}"))
 }

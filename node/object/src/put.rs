@@ -1,7 +1,7 @@
-//! PUT of one object: body into chunks, then one proposal.
+//! PUT of one object. The body is stored as chunks, and then one proposal commits the object's row.
 //!
-//! Invariants: nothing is proposed before every byte is durable and every digest matches; `apply` decides the
-//! condition, so it is atomic with the write.
+//! Invariants: nothing is proposed before every byte is durable and every digest matches. The condition of a
+//! conditional write is evaluated in the partition's `apply`, so the check is atomic with the write.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub struct PutRequest {
     pub length: Option<u64>,
     pub content_md5: Option<[u8; 16]>,
     pub condition: Condition,
-    /// Verified checksums, known at the end of the body.
+    /// Called after the end of the body. Returns the verified checksums.
     pub finish: Option<BodyFinish>,
 }
 
@@ -53,7 +53,7 @@ impl Objects {
     /// Stores an object of at most 5 GiB (`PART_SIZE_MAX`).
     ///
     /// # Errors
-    /// See `ObjectError`; nothing is committed unless it is `Unavailable`.
+    /// See `ObjectError`. After `Unavailable` the object may have been committed. After any other error it was not.
     pub async fn put(&self, request: PutRequest) -> Result<PutOutcome, ObjectError> {
         self.put_with_key(request, RequestedEncryption::BucketDefault).await
     }
@@ -61,7 +61,7 @@ impl Objects {
     /// PUT of an object with a requested encryption.
     ///
     /// # Errors
-    /// Those of `put`; `Refused` for a missing key.
+    /// Those of `put`; `Refused` if the encryption key is missing.
     pub fn put_with_key(
         &self,
         request: PutRequest,
@@ -70,7 +70,7 @@ impl Objects {
         self.put_up_to(PART_SIZE_MAX, request, requested)
     }
 
-    /// `put_with_key` of at most `size_max` bytes.
+    /// Like `put_with_key`, but the object may have up to `size_max` bytes.
     pub(crate) async fn put_up_to(
         &self,
         size_max: u64,
@@ -119,7 +119,7 @@ impl Objects {
 }
 
 /// # Errors
-/// `MetadataTooLarge` over 2 KiB of user metadata (S3).
+/// `MetadataTooLarge` if the user metadata exceeds 2 KiB, as in S3.
 pub(crate) fn check_attributes(attributes: &Attributes) -> Result<(), ObjectError> {
     let size: usize = attributes.user_metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
     if size > USER_METADATA_SIZE_MAX { Err(ObjectError::MetadataTooLarge) } else { Ok(()) }
@@ -130,7 +130,8 @@ pub(crate) fn check_md5(expected: Option<[u8; 16]>, computed: [u8; 16]) -> Resul
 }
 
 impl Inner {
-    /// Refuses a conditional write that can't succeed now, before its body is received. `apply` decides again.
+    /// Refuses a conditional write that can't succeed now, before its body is received. `apply` checks the condition
+    /// again at the commit.
     pub(crate) async fn check_condition_early(
         &self,
         bucket: &BucketRow,

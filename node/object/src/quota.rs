@@ -4,11 +4,13 @@
 //! datacenter. The partitions count them (`meridian_index::Usage`). A write is checked before its body is received, if
 //! its size is known, and again before it is committed.
 //!
-//! Quotas are not checked in `apply`, because a partition knows only its own share. So they can be exceeded by
-//! concurrent writes on other nodes and in other datacenters, within `USAGE_AGE_MAX` and the replication lag.
+//! Quotas are not checked in `apply`, because a partition knows only its own share. So concurrent writes can exceed a
+//! quota: writes on other nodes may go unnoticed for `USAGE_AGE_MAX`, and writes in other datacenters also for the
+//! replication lag.
 //!
-//! Invariants: a write is refused only on usage that was read after the write arrived, unless a partition can't be
-//! read. A write that adds nothing is never refused. Deletes are not checked at all.
+//! Invariants: the refusal of a write is based on usage that was read after the write arrived. The exception is when a
+//! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Deletes are
+//! not checked at all.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -36,9 +38,9 @@ use crate::{ObjectError, Objects};
 
 /// From this level on every datacenter understands the quota of a bucket.
 const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
-/// The greatest age of a usage reading on which a write may be allowed.
+/// A write is allowed only on the basis of a usage reading that is at most this old.
 const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
-/// How long a write waits for new counts. After that the last known ones decide.
+/// How long a write waits for a new usage reading. After this timeout, the last known usage decides.
 const USAGE_WAIT: Duration = Duration::from_secs(2);
 /// The minimum interval between exact (linearizable) readings of the same usage. Without it, a client above its quota
 /// would cause a read of all partitions with each write. Such writes wait for the next reading and share it.
@@ -46,11 +48,11 @@ const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The most buckets and accounts whose usage is cached; above it the whole cache is cleared.
 const SUBJECTS_MAX: usize = 1024;
 
-/// The most that a bucket or an account may store; `None`: any number.
+/// The most that a bucket or an account may store. A field that is `None` sets no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Quota {
     pub bytes: Option<u64>,
-    /// Versions of objects.
+    /// The maximum number of objects. Every version counts.
     pub objects: Option<u64>,
 }
 
@@ -64,7 +66,7 @@ impl Quota {
         text.and_then(|text| text.parse().ok()).unwrap_or_default()
     }
 
-    /// The stored form; `None` without any limit.
+    /// The text that the catalog stores, or `None` if no limit is set.
     fn text(self) -> Option<String> {
         (self != Self::default()).then(|| self.to_string())
     }
@@ -78,7 +80,7 @@ impl Quota {
     }
 }
 
-/// The form in which the catalog stores it: `bytes=1073741824 objects=1000`, each of them optional.
+/// The form in which the catalog stores a quota: `bytes=1073741824 objects=1000`. Both limits are optional.
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let limits = [("bytes", self.bytes), ("objects", self.objects)];
@@ -128,7 +130,7 @@ pub(crate) enum Addition {
         number: u16,
         size: u64,
     },
-    /// The bytes of a completed upload are counted with its parts already.
+    /// Completing an upload adds one object and no bytes, because the bytes were counted when the parts were stored.
     Complete,
 }
 
@@ -192,7 +194,8 @@ enum Decision {
     Allowed,
     /// The write would exceed the quota. Contains the current usage.
     Exceeded(Stored),
-    /// Read the usage, exactly or as this node has applied it, and decide again.
+    /// Read the usage and decide again. An exact reading is linearizable. Otherwise the state that this node has
+    /// applied is read.
     Read {
         is_exact: bool,
     },
@@ -202,7 +205,7 @@ enum Decision {
 
 impl Known {
     /// Decides on a write that adds `added`. Only an exact reading that began at `exact_since` or later may refuse the
-    /// write. If `exact_since` is `None`, any recent reading may.
+    /// write. If `exact_since` is `None`, any recent reading may refuse it.
     fn decide(&mut self, quota: Quota, added: Stored, exact_since: Option<Instant>, now: Instant) -> Decision {
         // This node's applied state is recent enough to allow a write. A refusal needs everything that was
         // acknowledged, such as a delete through another node.
@@ -260,7 +263,7 @@ impl Objects {
     }
 
     /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`: also while a datacenter runs an older release.
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
     pub async fn set_bucket_quota(&self, name: &BucketName, quota: Quota) -> Result<Arc<BucketRow>, ObjectError> {
         self.inner.require_level(QUOTA_LEVEL, "support quotas of buckets").await?;
         self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
@@ -270,7 +273,8 @@ impl Objects {
     /// Limits the total usage of all buckets of a user.
     ///
     /// # Errors
-    /// `UserRefused` with `NotFound`; `InvalidArgument` for a user that owns no buckets; `Busy`, `Unavailable`.
+    /// `UserRefused` with `NotFound`; `InvalidArgument` for a user that belongs to another account, and so can't own
+    /// buckets; `Busy`, `Unavailable`.
     pub async fn set_user_quota(&self, name: &str, quota: Quota) -> Result<UserRow, ObjectError> {
         let profile = self.existing_user(name).await?.profile;
         if !is_account(&profile) {
@@ -327,8 +331,8 @@ impl Inner {
             if self.exceeds(limit, addition.stored(), None).await.is_none() {
                 continue;
             }
-            // Reading the replaced data's size costs less than an exact reading of all partitions, and may make it
-            // unnecessary.
+            // The write may fit once the data that it replaces is subtracted. Check that first, because it costs less
+            // than an exact reading of all partitions.
             let added = addition.stored() - self.replaced(bucket, key, &addition).await?;
             if let Some(used) = self.exceeds(limit, added, Some(arrived)).await {
                 return Err(limit.exceeded(used, added));

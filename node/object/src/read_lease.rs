@@ -5,7 +5,7 @@
 //! download continues without a time limit. After the row is removed, the download ends within
 //! `READ_AFTER_REPLACEMENT_MS_MAX`.
 //!
-//! Invariant: no byte is read more than that time after the row was last known to exist.
+//! Invariant: no byte is read later than `READ_AFTER_REPLACEMENT_MS_MAX` after the row was last known to exist.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::read_row::index_error;
 const CHECK_INTERVAL: Duration = Duration::from_millis(READ_AFTER_REPLACEMENT_MS_MAX / 3);
 const READ_MAX: Duration = Duration::from_millis(READ_AFTER_REPLACEMENT_MS_MAX);
 
-/// The row of a download.
+/// Identifies the row that a download reads, and records when that row was last found.
 #[derive(Debug, Clone)]
 pub(crate) struct ReadLease {
     pub(crate) partition: PartitionId,
@@ -37,7 +37,7 @@ pub(crate) struct ReadLease {
 }
 
 impl ReadLease {
-    /// Call it before each piece.
+    /// Checks that the download may continue. Call it before each piece is read.
     ///
     /// # Errors
     /// `Unavailable` when the row has been absent, or could not be read, for too long.

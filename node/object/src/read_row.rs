@@ -1,7 +1,6 @@
 //! Reads the row for GET, HEAD and the sources of copies.
 //!
-//! Invariant: a row is read at a raft read index, so that every write acknowledged in this datacenter is visible
-//! (promise 2).
+//! Invariant: a row is read at a raft read index, so that every write acknowledged in this datacenter is visible.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,18 +19,18 @@ use crate::read_lease::ReadLease;
 use crate::version::shown_version;
 use crate::{CustomerKey, GetRequest, ObjectError, ObjectInfo, OldBytes, VersionName};
 
-/// An object from one row: its metadata and its chunks are of the same version (C10).
+/// An object that was read from a single row, so its metadata and its chunks belong to the same version.
 pub(crate) struct ReadRow {
     pub(crate) info: ObjectInfo,
     pub(crate) chunks: Vec<ChunkRef>,
-    /// `None` when the row was read for its metadata only.
+    /// Limits how long a download may use this row. Only `row_here` sets it.
     pub(crate) lease: Option<ReadLease>,
-    /// Its bytes, if they are only in the store that the bucket is imported from. It has no chunks then.
+    /// The object's bytes, if they exist only in the store that the bucket is imported from. `chunks` is then empty.
     pub(crate) there: Option<Arc<dyn OldBytes>>,
 }
 
 impl ReadRow {
-    /// Its bytes, with the key if they are encrypted.
+    /// Describes where the object's bytes are stored. `key` is the data key, if they are encrypted.
     pub(crate) fn source(&self, key: Option<Arc<DataKey>>) -> Source<'_> {
         Source { chunks: &self.chunks, parts: &self.info.parts, key }
     }
@@ -54,7 +53,8 @@ impl Inner {
         Ok((row, data_key))
     }
 
-    /// A version that is an object; the current one if none is named.
+    /// Reads the row of the named version, or of the current version if `version` is `None`. A delete marker is
+    /// returned as an error.
     ///
     /// # Errors
     /// `NoSuchKey`, `NoSuchVersion`, `DeleteMarker`, `Unavailable`.
@@ -70,7 +70,7 @@ impl Inner {
         }
     }
 
-    /// `row_in` without the store that the bucket is imported from.
+    /// Like `row_in`, but ignores the store that the bucket is imported from.
     pub(crate) async fn row_here(
         &self,
         bucket: &BucketRow,
@@ -90,8 +90,8 @@ impl Inner {
             Some(row) if row.version == VersionId::Null && bucket.settings.versioning == Versioning::Off => {
                 self.trace.note_row(partition, row, self.config.datacenter);
             }
-            // A version may have been removed without leaving its stamp in this row. So record the state of the whole
-            // partition.
+            // Another version may have been removed, and this row does not carry the stamp of that removal. So record
+            // the state of the whole partition.
             _ => self.trace.note_view(partition, &view, self.config.datacenter),
         }
         let now_unix_ms = self.now_unix_ms();
@@ -123,7 +123,7 @@ impl Inner {
     }
 }
 
-/// `None` for a version that is not an object.
+/// Converts a version to a `ReadRow`. Returns `None` for a delete marker or a tombstone.
 pub(crate) fn read_row(key: ObjectKey, version: ObjectVersion) -> Option<ReadRow> {
     let (stamp, id, last_modified_unix_ms) = (version.stamp, version.version, version.modified_ms());
     let VersionKind::Object(body) = version.kind else { return None };

@@ -23,7 +23,7 @@ pub trait RemoteBytes: Send + Sync {
     /// `range` is relative to the needle's data; the result has exactly its length.
     ///
     /// # Errors
-    /// `RemoteError`: no holder can be reached, or none has the needle.
+    /// `RemoteError` if no datacenter that stores the volume can be reached, or if none of them has the needle.
     async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError>;
 
     /// The first bytes of a needle's data, at most `size_max`, and its total size.
@@ -34,8 +34,8 @@ pub trait RemoteBytes: Send + Sync {
         Err(RemoteError::NotFound { reason: format!("no other datacenter has the first {size_max} bytes of {fid:?}") })
     }
 
-    /// Deletes a needle on every replica in the datacenter that owns its volume, which is not this one; durable on
-    /// return.
+    /// Deletes a needle on every replica in the datacenter that owns its volume. The owner must be another datacenter.
+    /// The deletion is durable when the call returns.
     ///
     /// # Errors
     /// `NotFound`: the owner has no such needle. `Unreachable`: not all of its nodes could be reached.
@@ -43,14 +43,14 @@ pub trait RemoteBytes: Send + Sync {
         Err(RemoteError::NotFound { reason: format!("no other datacenter owns {fid:?}") })
     }
 
-    /// Why this datacenter must not serve reads from its metadata: it is still copying the metadata from another
+    /// Returns a reason if this datacenter must not serve reads, because it is still copying its metadata from another
     /// datacenter.
     fn missing_metadata(&self) -> Option<String> {
         None
     }
 
-    /// Why this datacenter accepts no writes: it is leaving the cluster, or the other datacenters have given it up as
-    /// lost.
+    /// Returns a reason if this datacenter accepts no writes: it is leaving the cluster, or the other datacenters have
+    /// given it up as lost.
     fn write_refusal(&self) -> Option<String> {
         None
     }
@@ -73,7 +73,7 @@ pub trait RemoteBytes: Send + Sync {
     /// wait has a time limit (remote-ack-needs-bytes).
     ///
     /// # Errors
-    /// `Unreachable` with the names of the datacenters that do not have it, and the reasons.
+    /// `Unreachable` with the names of the datacenters that do not have the writes, and the reasons.
     async fn await_copies(
         &self,
         _through: Timestamp,
@@ -92,7 +92,7 @@ pub trait RemoteBytes: Send + Sync {
     /// those datacenters count. The wait has a time limit.
     ///
     /// # Errors
-    /// `Unreachable` with the names of the datacenters that do not have it, and the reasons.
+    /// `Unreachable` with the names of the datacenters that do not have the writes, and the reasons.
     async fn await_any_copy(
         &self,
         _through: Timestamp,
@@ -101,7 +101,7 @@ pub trait RemoteBytes: Send + Sync {
         Ok(())
     }
 
-    /// Counts the effect of a loss budget on a write, for the status.
+    /// Counts the effect of a loss budget on a write, for the replication status.
     fn count_budget(&self, _bucket: BucketId, _event: BudgetEvent) {}
 }
 
@@ -112,7 +112,7 @@ pub trait RemoteBuckets: Send + Sync {
     /// Makes every other member take one step of the write freeze. On success there is one report from each of them.
     ///
     /// # Errors
-    /// `RemoteError::Unreachable` naming the first unreachable member; others may have been frozen.
+    /// `RemoteError::Unreachable` naming the first unreachable member. Other members may already be frozen.
     async fn write_freeze(
         &self,
         bucket: BucketId,
@@ -123,14 +123,14 @@ pub trait RemoteBuckets: Send + Sync {
     /// The outcome of an attempt that another datacenter led, from that datacenter's catalog.
     ///
     /// # Errors
-    /// `RemoteError::Unreachable`: the attempt's write freezes must stay.
+    /// `RemoteError::Unreachable`. The outcome is then unknown, so the attempt's write freezes must stay.
     async fn write_freeze_outcome(
         &self,
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
     ) -> Result<WriteFreezeOutcome, RemoteError>;
 
-    /// The newest versions of rows that all datacenters understand.
+    /// The highest feature level that all datacenters support.
     fn feature_level(&self) -> FeatureLevel;
 
     /// The other members.
@@ -147,7 +147,7 @@ pub trait RemoteBuckets: Send + Sync {
 pub enum WriteFreezeStep {
     Raise,
     Lift,
-    /// Lifts the write freeze in the entry that sets the bucket's home (home-takes-all-writes).
+    /// Lifts the write freeze and sets the bucket's home, both in one log entry (home-takes-all-writes).
     Settle(BucketHome),
 }
 
@@ -159,7 +159,7 @@ pub struct WriteFreezeReport {
     pub empty: bool,
     /// The positions of its own logs, one per partition, after the write freeze was committed.
     pub positions: Vec<WriteFreezePosition>,
-    /// How far it has applied the others' logs.
+    /// How far it has applied the logs of the other datacenters.
     pub applied: Vec<(DatacenterId, WriteFreezePosition)>,
 }
 
@@ -189,7 +189,7 @@ pub enum RemoteError {
     /// `datacenter` is the name of the one that does not respond (or of all that were tried).
     #[error("datacenter {datacenter} is unreachable: {reason}")]
     Unreachable { datacenter: String, reason: String },
-    /// Every holder has responded, and none has it (yet).
+    /// Every datacenter that could have the data has responded, and none has it yet.
     #[error("no datacenter has it: {reason}")]
     NotFound { reason: String },
 }

@@ -1,8 +1,8 @@
 //! Renames an object within its bucket, without moving its bytes. `moves` in `meridian_index` describes the protocol.
 //!
-//! That is possible in buckets without versions, for objects that were written in this datacenter (ADR 0226). The
-//! partition of the old key lends the object's chunks, the partition of the new key takes them, and then the loan ends.
-//! All other objects are copied and deleted.
+//! The bytes can stay in place only in buckets without versioning, and only for objects that were written in this
+//! datacenter (ADR 0226). The partition of the old key lends the object's chunks, the partition of the new key takes
+//! them, and then the loan ends. All other objects are copied and deleted.
 //!
 //! Invariants: at any time, the complete object exists under at least one of its names. The partition of the new key
 //! decides whether the rename succeeded. If the coordinator fails, another node ends the rename according to that
@@ -33,7 +33,7 @@ use crate::{
 const RENAME_LEVEL: FeatureLevel = FeatureLevel(2);
 /// The maximum number of attempts if the version was replaced meanwhile, or is being renamed by another request.
 const ATTEMPTS_MAX: u32 = 8;
-/// The pause after the first attempt that found another rename; it doubles.
+/// The pause before a retry if another request is renaming the object. It doubles with each attempt.
 const RENAMED_PAUSE: Duration = Duration::from_millis(10);
 /// The time between two searches for renames whose coordinators failed, and the age at which a rename counts as
 /// abandoned.
@@ -65,7 +65,8 @@ pub struct RenameOutcome {
 }
 
 impl Objects {
-    /// Renames an object. An object whose bytes can't stay where they are is copied and deleted.
+    /// Renames an object. If its bytes can't stay in place, the object is copied to the new key, and the old key is
+    /// deleted.
     ///
     /// # Errors
     /// `NoSuchBucket`, `NoSuchKey`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`; those of `copy`.
@@ -116,7 +117,8 @@ impl Objects {
         Ok(RenameOutcome { etag: new.etag, stamp: new.stamp, is_copied: true, is_written })
     }
 
-    /// Renames an object without moving its bytes. Returns `None`, and has changed nothing, if it has to be copied.
+    /// Renames an object without moving its bytes. If the object has to be copied instead, changes nothing and returns
+    /// `None`.
     async fn rename_in_place(&self, request: RenameRequest) -> Result<Option<RenameOutcome>, ObjectError> {
         let inner = &self.inner;
         let RenameRequest { bucket, from, to, condition, source } = request;
@@ -165,7 +167,7 @@ impl Objects {
         if is_lent { Err(ObjectError::Busy("the object is being renamed")) } else { Ok(None) }
     }
 
-    /// Ends the renames whose coordinators failed, until `stop`.
+    /// Periodically ends the renames whose coordinators have failed. Runs until `stop` completes.
     pub async fn finish_left_renames(&self, stop: impl Future<Output = ()>) {
         tokio::pin!(stop);
         loop {
@@ -197,7 +199,8 @@ impl Loan {
 }
 
 impl Inner {
-    /// The object under a key, and the old names that it would have after a rename, if the rename needs no copy.
+    /// Returns the object under a key, and the list of old names that it would have after a rename. The list is `None`
+    /// if the rename needs a copy.
     async fn stored_version(
         &self,
         bucket: &BucketRow,
@@ -260,7 +263,7 @@ impl Inner {
         let attributes = self.sealed_for(bucket, (&loan.key, &to), &body.attributes_now())?;
         let attributes = attributes.ok_or(ObjectError::Busy("the object was changed while it was renamed"))?;
         let body = Box::new(ObjectBody { attributes, annotations: None, ..body });
-        // Stamp this step above the loan, because the search for unused needles relies on that order.
+        // This step must get a greater stamp than the loan, because the search for unused needles relies on that order.
         let seen = greatest_stamp(&body.chunks).max(loan.lent.timestamp);
         let (bucket_id, name) = (bucket.id, loan.name());
         let operation = Operation::TakeChunks { bucket: bucket_id, key: to, body, condition, name, old_names };
@@ -271,8 +274,9 @@ impl Inner {
         }
     }
 
-    /// Ends a loan according to the decision of the partition `target`, which decides now if it has not yet. Returns
-    /// the stamp of the object under its new key if it was renamed.
+    /// Ends a loan according to the decision of `target`, the partition of the new key. If that partition has not
+    /// decided yet, it now decides that the chunks were not taken. Returns the stamp of the object under its new key if
+    /// it was renamed.
     async fn settle(&self, loan: &Loan, target: PartitionId) -> Result<Option<Stamp>, ObjectError> {
         let decide = Operation::DecideLoan { name: loan.name() };
         let taken = match self.propose(target, decide, Timestamp::ZERO).await.outcome? {
@@ -305,7 +309,7 @@ impl Inner {
         }
     }
 
-    /// Ends loans of the partitions that this node leads, if their coordinators have had enough time.
+    /// Ends loans of the partitions that this node leads, if the loans are at least `LEFT_AFTER_MS` old.
     async fn finish_old_loans(&self) {
         // After one failure, skip that target partition, so that it does not delay the loans to other partitions.
         let mut silent = BTreeSet::new();

@@ -40,7 +40,8 @@ struct Trace {
 struct Record {
     seen: CausalToken,
     written: Written,
-    /// Only for requests that another datacenter has forwarded.
+    /// The partitions that the request has written or read. They are recorded only for requests that another datacenter
+    /// has forwarded.
     places: Option<WrittenPlaces>,
 }
 
@@ -50,24 +51,26 @@ impl RequestTrace {
         Self::below(ack, Parent::default())
     }
 
-    /// Like `new`, for a sampled request, whose spans begin below `parent`.
+    /// Like `new`, for a sampled request, whose spans are children of `parent`.
     pub fn below(ack: Ack, parent: Parent) -> Self {
         Self(Some(Arc::new(Trace { ack, parent, record: Mutex::default() })))
     }
 
-    /// Begins a span of the request; an empty one if it is not sampled.
+    /// Begins a span of the request. The span is empty if the request is not sampled.
     pub(crate) fn span(&self, name: &'static str) -> Span {
         self.0.as_ref().map_or_else(Span::default, |trace| trace.parent.child(name))
     }
 
-    /// The same trace for a request that another datacenter has forwarded: it also records where the request writes.
+    /// Makes the trace also record the partitions that the request writes or reads. This is for requests that another
+    /// datacenter has forwarded.
     #[must_use]
     pub fn with_places(self) -> Self {
         self.record(|record| record.places = Some(WrittenPlaces::default()));
         self
     }
 
-    /// Where the request has written or read entries of this datacenter; `None` unless it records that.
+    /// The partitions in which the request has written or read log entries of this datacenter. `None` unless
+    /// `with_places` was called.
     pub fn places(&self) -> Option<WrittenPlaces> {
         self.0.as_ref()?.record.lock().places.clone()
     }
@@ -77,7 +80,7 @@ impl RequestTrace {
         self.0.as_ref().map(|trace| trace.ack).unwrap_or_default()
     }
 
-    /// Everything that the response reveals.
+    /// The causal token that covers all writes that the response reveals.
     pub fn token(&self) -> CausalToken {
         self.0.as_ref().map(|trace| trace.record.lock().seen.clone()).unwrap_or_default()
     }
@@ -98,7 +101,8 @@ impl RequestTrace {
         }
     }
 
-    /// Notes an entry of a partition's log, and also its position if the stamp belongs to datacenter `own`.
+    /// Adds the stamp of a log entry to the token. If the stamp belongs to datacenter `own`, the entry is also added to
+    /// `places`.
     pub(crate) fn note_entry(&self, partition: PartitionId, stamp: Stamp, own: DatacenterId) {
         self.record(|record| {
             record.seen.note(stamp);
@@ -138,7 +142,7 @@ impl RequestTrace {
         self.record(|record| record.written.unstamped = true);
     }
 
-    /// Notes a version and its later changes.
+    /// Notes the stamp of a version, and the stamps of later changes to its tags and locks.
     pub(crate) fn note_row(&self, partition: PartitionId, row: &ObjectVersion, own: DatacenterId) {
         self.note_entry(partition, row.stamp, own);
         if let Some(annotations) = row.body().and_then(|body| body.annotations.as_deref()) {
@@ -171,8 +175,8 @@ impl Objects {
     /// Waits until this datacenter has everything that a client has seen elsewhere. `text` is the client's token.
     ///
     /// # Errors
-    /// `InvalidArgument` when it is not a token of this cluster; `SessionBehind` when the data is not here within the
-    /// limit, with the datacenter that has it and the link that delays it.
+    /// `InvalidArgument` if `text` is not a token of this cluster. `SessionBehind` if the writes do not arrive within
+    /// the time limit. That error names the datacenter that has them and the link that delays them.
     pub async fn await_seen(&self, text: &str) -> Result<(), ObjectError> {
         let refused = |reason| ObjectError::InvalidArgument { argument: AFTER_HEADER, reason };
         let wanted =
@@ -184,7 +188,7 @@ impl Objects {
                 ObjectError::SessionBehind { origin: self.inner.datacenter_named(&datacenter), reason }
             }
         })?;
-        // Merge the request's token, so that a client that keeps only its last token loses nothing.
+        // Merge the request's token into the response's token, so that a client needs to keep only its latest token.
         self.inner.trace.record(|record| record.seen.merge(&wanted));
         Ok(())
     }

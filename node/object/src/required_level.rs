@@ -1,4 +1,4 @@
-//! Checks for requests that need a feature of a newer release in every datacenter.
+//! Checks that every datacenter runs a release that supports the feature that a request needs.
 
 use std::time::Duration;
 

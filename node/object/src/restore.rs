@@ -14,7 +14,8 @@ impl Objects {
     /// Makes the content and the attributes of the write with the stamp `loser` the current object of its key.
     ///
     /// # Errors
-    /// `InvalidArgument` if that write is not kept; `Refused` if it has a customer's key; those of `get` and `put`.
+    /// `InvalidArgument` if that write is no longer stored; `Refused` if it is encrypted with a customer's key (SSE-C);
+    /// those of `get` and `put`.
     pub async fn restore_loser(
         &self,
         bucket: BucketName,

@@ -18,10 +18,11 @@ use crate::user::{random, unsealed_text};
 use crate::{ObjectError, Objects};
 
 impl Objects {
-    /// Reseals users' secret keys that are sealed under this version, with the version in use.
+    /// Reseals users' secret keys that are sealed under `version` of the cluster key. They are sealed again under the
+    /// current version.
     ///
     /// # Errors
-    /// `Unavailable`, `Busy`; `Storage` for a secret that was not sealed by this cluster. May be repeated.
+    /// `Unavailable`, `Busy`; `Storage` for a secret that was not sealed by this cluster. The call is safe to repeat.
     pub async fn reseal_access_keys(&self, version: u32) -> Result<(), ObjectError> {
         let keys = &self.inner.config.cluster_keys;
         for user in self.all_members().await? {
@@ -43,8 +44,9 @@ impl Objects {
         self.reseal_imports(version).await
     }
 
-    /// The number of secret keys of users, and of stores that buckets are imported from, that are sealed under this
-    /// version, as far as this node has applied the catalog.
+    /// Counts the secret keys that are sealed under `version` of the cluster key. This covers the keys of users and the
+    /// keys for the stores that buckets are imported from. The count comes from this node's copy of the catalog, which
+    /// may be behind.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.

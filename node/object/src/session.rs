@@ -31,7 +31,7 @@ use crate::user::{ADMINISTRATOR, random};
 use crate::{ObjectError, Objects};
 
 const VERSION: u8 = 1;
-/// The prefix of session access keys, which callers can't choose for other keys.
+/// The prefix of the access keys of sessions. Callers can't create a long-lived access key in this format.
 const ACCESS_KEY_PREFIX: &str = "ASIA";
 const ACCESS_KEY_LENGTH: usize = 20;
 /// If the version of the cluster key is above 0, a session's access key ends with that version in this many hex digits.
@@ -49,7 +49,7 @@ const TOKEN_LENGTH_MAX: usize = 8192;
 /// The identity of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionOf {
-    /// A role, by the id of its row, under the name that the caller gave the session.
+    /// An assumed role. `role` is the id of the role's row, and `session` is the name that the caller gave the session.
     Role { role: String, session: String },
     /// A user, by the name of its row.
     User { name: String },
@@ -108,7 +108,7 @@ pub struct SessionHolder {
 /// Why a token is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    /// Not a token, or not one of this cluster for this access key.
+    /// The token is malformed, or this cluster did not issue it for this access key.
     #[error("the token is malformed or does not belong to the access key")]
     Invalid,
     #[error("the token has expired")]

@@ -23,7 +23,8 @@ use crate::ObjectError;
 
 /// The most chunks on disk at once. It equals the connection limit of a port.
 const SPOOLED_CHUNKS_MAX: usize = 4096;
-/// The spool stops at this much free space. Appends to volumes stop later, so a filling disk still accepts needles.
+/// The spool accepts no more bytes when the disk has less free space than this. Appends to volumes have a lower
+/// threshold, so the disk still accepts needles after the spool has stopped.
 const FREE_BYTES_MIN: u64 = PLACEMENT_FREE_BYTES_MIN;
 
 /// The directory in which chunks of slow uploads are gathered.
@@ -77,7 +78,7 @@ impl Spool {
     }
 }
 
-/// The bytes of a chunk that have arrived. Its file is deleted with it.
+/// The bytes of a chunk that have arrived so far. The file's space is freed when this value is dropped.
 pub(crate) struct SpooledChunk {
     spool: Arc<Spool>,
     file: Arc<dyn DiskFile>,
@@ -91,7 +92,7 @@ pub(crate) struct SpooledChunk {
 #[derive(Clone, Copy)]
 struct SpooledPiece {
     key: [u8; DATA_KEY_LENGTH],
-    /// The plain size.
+    /// The size of the plaintext, in bytes.
     length: u32,
 }
 
@@ -102,7 +103,7 @@ impl SpooledPiece {
 }
 
 impl SpooledChunk {
-    /// The plain size.
+    /// The size of the plaintext, in bytes.
     pub(crate) fn length(&self) -> usize {
         self.length
     }
@@ -133,7 +134,7 @@ impl SpooledChunk {
     /// All bytes, in order.
     ///
     /// # Errors
-    /// `Unavailable` when the disk fails, `Storage` when it returns other bytes.
+    /// `Unavailable` when the disk fails, `Storage` when it returns corrupt bytes.
     pub(crate) async fn read(self) -> Result<Bytes, ObjectError> {
         let read = blocking(move || {
             let (mut plain, mut offset) = (BytesMut::with_capacity(self.length), 0);

@@ -30,7 +30,7 @@ use crate::{
 };
 use meridian_meta::ReadView;
 
-/// The bytes of an upload's id that contain its start time, in ms since 1970.
+/// The number of bytes in an upload's id that contain its start time, in ms since 1970.
 const UPLOAD_TIME_LENGTH: usize = 6;
 
 #[derive(Debug, Clone)]
@@ -68,9 +68,9 @@ pub struct PartOutcome {
     /// Bytes.
     pub size: u64,
     pub stored: Timestamp,
-    /// Present if the upload or the client specified one.
+    /// Empty unless the upload requires a checksum or the client sent one.
     pub checksums: Vec<Checksum>,
-    /// Its encryption, if any, from its upload.
+    /// The part's encryption, if any. It is that of the upload.
     pub encryption: Option<Box<Encryption>>,
 }
 
@@ -85,13 +85,13 @@ pub struct CopyPartRequest {
     pub number: u16,
 }
 
-/// A part as a client names it in its Complete.
+/// A part that a client lists in its CompleteMultipartUpload request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChosenPart {
     pub number: u16,
     /// Without quotes.
     pub etag: String,
-    /// Must match the part's, if given.
+    /// If given, it must match the checksum of the stored part.
     pub checksum: Option<Checksum>,
 }
 
@@ -104,7 +104,8 @@ pub struct CompleteRequest {
     pub condition: Condition,
     /// The whole object's checksum as stated by the client; it must match the one computed from the parts.
     pub checksums: Vec<Checksum>,
-    /// The kind of checksum that the client expects, which must be the upload's.
+    /// Whether the client expects a composite checksum or a checksum of the whole object. If given, it must match the
+    /// kind that the upload was created with.
     pub composite: Option<bool>,
     /// The object's size in bytes as stated by the client.
     pub size: Option<u64>,
@@ -121,7 +122,7 @@ pub struct CompleteOutcome {
     pub size: u64,
     /// The checksums stored in the object's row.
     pub checksums: Vec<Checksum>,
-    /// Its encryption, if any; not returned to a repeated Complete.
+    /// The object's encryption, if any. It is `None` in the response to a repeated Complete.
     pub encryption: Option<Box<Encryption>>,
 }
 
@@ -135,7 +136,7 @@ impl Objects {
     /// Creates an upload with a requested encryption. All its parts share one data key.
     ///
     /// # Errors
-    /// Those of `create_upload`; `Refused` for a missing key.
+    /// Those of `create_upload`; `Refused` if the encryption key is missing.
     pub async fn create_upload_with_key(
         &self,
         request: CreateUploadRequest,
@@ -161,7 +162,7 @@ impl Objects {
         }
     }
 
-    /// Stores one part; a later one of the same number replaces it.
+    /// Stores one part. It replaces an earlier part with the same number.
     ///
     /// # Errors
     /// `NoSuchUpload` before any byte is received, and those of `put`.
@@ -172,7 +173,7 @@ impl Objects {
     /// Stores a part of an upload that was created with a customer's key.
     ///
     /// # Errors
-    /// Those of `put_part`; `Refused` for a key or a checksum that is missing, different, or unexpected.
+    /// Those of `put_part`; `Refused` for a customer's key or a checksum that is missing, different, or unexpected.
     pub async fn put_part_with_key(
         &self,
         request: PutPartRequest,
@@ -201,7 +202,8 @@ impl Objects {
         if let Some(size) = length {
             inner.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
         }
-        // The object's checksum is computed here unless the client sends it (S3).
+        // Compute the part's checksum here, unless the client sends the one that the upload requires. As in S3, the
+        // object's checksum is later derived from the checksums of its parts.
         let (body, computed) = match row.checksum {
             Some(_) if finish.is_some() => (body, None),
             wanted => {
@@ -253,8 +255,8 @@ impl Objects {
         let size = source.info.size;
         let range = match range {
             None => 0..size,
-            // Unlike in a GET, the range of a copy is not reduced: copying less than requested would be a silent loss
-            // (S3).
+            // Unlike in a GET, the range of a copy is not clamped to the object's size: copying less than requested
+            // would be a silent loss (S3).
             Some(RangeSpec::FromTo(_, Some(last))) if last >= size => return Err(ObjectError::InvalidRange { size }),
             Some(range) => range.resolve(size)?,
         };
@@ -268,7 +270,7 @@ impl Objects {
         Ok((self.store_part(put, customer, false).await?, source.info))
     }
 
-    /// Assembles the object from its parts; a repeated call gets the stored result.
+    /// Assembles the object from its parts. A repeated call returns the result of the first call.
     ///
     /// # Errors
     /// `NoSuchUpload`, `InvalidPart`, `InvalidPartOrder`, `EntityTooSmall`, `PreconditionFailed`, and those of `put`.
@@ -282,8 +284,8 @@ impl Objects {
         let CompleteRequest { key, upload, parts, condition, .. } = request;
         let partition = inner.partition(bucket.id, &key);
         let parts = parts.into_iter().map(|part| PartChoice { number: part.number, etag: part.etag }).collect();
-        // A missing upload is not an error yet: a repeated Complete finds none and still gets its result
-        // (upload-has-one-datacenter).
+        // Propose even if the upload's row is missing. A repeated Complete finds no row, but the partition still
+        // returns the result of the first Complete (upload-has-one-datacenter).
         let operation = Operation::CompleteUpload {
             bucket: bucket.id,
             key: key.clone(),
@@ -331,8 +333,8 @@ impl Objects {
     }
 }
 
-/// A unique id. It begins with the time, because the uploads of a key are listed in the order of their start (S3), and
-/// rows are ordered by id.
+/// Creates a unique id that begins with the start time. S3 lists the uploads of a key in the order of their start
+/// times, and the rows are sorted by id.
 fn new_upload_id(datacenter: DatacenterId, initiated: Timestamp) -> UploadId {
     let mut bytes = [0; 15];
     entropy::fill(&mut bytes);
@@ -399,7 +401,7 @@ impl Inner {
         if is_changed { Err(ObjectError::ConditionConflict(header)) } else { Ok(()) }
     }
 
-    /// The encryption of an upload's parts. A client with its own key must send the same one with each of them.
+    /// The encryption of an upload's parts. With SSE-C, the client must send the same key with every part.
     fn encryption_of_upload(
         &self,
         bucket: BucketId,
@@ -432,8 +434,9 @@ impl Inner {
         Ok(encryption.zip(key).map(|(encryption, key)| NewEncryption { encryption, key }))
     }
 
-    /// The encryption and the checksums of the object to be assembled, if the client's checksums and size are correct.
-    /// `apply` compares the ETags of the parts, so a part can't be replaced unnoticed after this check.
+    /// Verifies the checksums and the size that the client has stated. Returns the checksums and the encryption of the
+    /// object to be assembled. `apply` compares the ETags of the parts, so a part can't be replaced unnoticed after
+    /// this check.
     async fn completed(
         &self,
         bucket: &BucketRow,

@@ -19,7 +19,7 @@ pub struct ListPartsRequest {
     pub bucket: BucketName,
     pub key: ObjectKey,
     pub upload: UploadId,
-    /// Exclusive part-number marker; 0 from the start.
+    /// Only parts with a greater number are listed. 0 lists from the first part.
     pub after: u16,
     pub limit: usize,
 }
@@ -41,7 +41,7 @@ pub struct PartsPage {
     pub checksum: Option<UploadChecksum>,
     pub parts: Vec<PartInfo>,
     pub truncated: bool,
-    /// The last number of a truncated page.
+    /// The last part number of a truncated page.
     pub next: Option<u16>,
 }
 
@@ -50,8 +50,8 @@ pub struct ListUploadsRequest {
     pub bucket: BucketName,
     pub prefix: String,
     pub delimiter: Option<String>,
-    /// Exclusive, unless `after_upload` is given: then uploads of this key after `after_upload` are included. May be a
-    /// common prefix.
+    /// The listing begins after this key or common prefix. If `after_upload` is given, it also includes the uploads of
+    /// this key that follow `after_upload`.
     pub after_key: Option<String>,
     pub after_upload: Option<UploadId>,
     pub limit: usize,
@@ -74,7 +74,7 @@ pub struct UploadsPage {
     pub truncated: bool,
     /// For a truncated page: the last key or common prefix.
     pub next_key: Option<String>,
-    /// For a truncated page that ended with an upload.
+    /// The id of the last upload, if the page is truncated and ends with an upload.
     pub next_upload: Option<UploadId>,
 }
 
@@ -125,7 +125,7 @@ impl Objects {
     }
 }
 
-/// The query to every partition.
+/// The query that is run on every partition.
 struct UploadScan {
     bucket: BucketId,
     prefix: String,

@@ -1,4 +1,4 @@
-//! Users and groups: their administration, and look-ups by user id or e-mail address.
+//! Users and groups: creates, changes and lists them, and looks up users by name.
 //!
 //! Signatures and policies are checked by the gateways, not here. Secret keys are created and sealed (encrypted) here.
 //! They are returned in plain text only once, to their creator. `identity` looks up access keys for requests.
@@ -22,12 +22,13 @@ use crate::read_row::index_error;
 use crate::session::is_session_key;
 use crate::{ObjectError, Objects};
 
-/// The name and id of the user that the cluster was created with, whose key is in the nodes' secrets.
+/// The name and id of the user that the cluster was created with, whose access key is stored in the nodes' secrets.
 pub const ADMINISTRATOR: &str = "admin";
-/// Lengths of keys that callers choose, in characters (as in IAM, but shorter ones are allowed).
+/// The maximum lengths of access keys and secret keys that callers choose, in characters. Unlike IAM, Meridian also
+/// accepts very short keys.
 const ACCESS_KEY_LENGTH_MAX: usize = 128;
 const SECRET_KEY_LENGTH_MAX: usize = 256;
-/// Longest names, ids and addresses, in bytes.
+/// The maximum length of names and ids, in bytes.
 const TEXT_LENGTH_MAX: usize = 256;
 
 /// A user to be created; missing values are generated.
@@ -38,13 +39,13 @@ pub struct NewUser {
     pub display_name: Option<String>,
     pub email: Option<String>,
     pub tenant: Option<String>,
-    /// The account that it belongs to; `None` for an account of its own.
+    /// The account that the user belongs to. With `None`, the user is an account of its own.
     pub account: Option<String>,
     pub admin: bool,
     pub key: NewKey,
 }
 
-/// The key that a user gets.
+/// The access key that a user gets.
 #[derive(Debug, Clone, Default)]
 pub enum NewKey {
     #[default]
@@ -68,7 +69,8 @@ impl fmt::Debug for PlainKey {
 
 impl Objects {
     /// # Errors
-    /// `UserRefused` when name, id, address or access key are already in use; `InvalidArgument`, `Busy`, `Unavailable`.
+    /// `UserRefused` when the name, id, e-mail address or access key is already in use; `InvalidArgument`, `Busy`,
+    /// `Unavailable`.
     pub async fn create_user(&self, new: NewUser) -> Result<(UserRow, Option<PlainKey>), ObjectError> {
         let key = new.key.chosen()?;
         let id = new.id.unwrap_or_else(|| hex::encode(random::<32>()));
@@ -108,7 +110,7 @@ impl Objects {
         found.ok_or_else(|| invalid("account", "no user has this name or id: see `meridian user list`"))
     }
 
-    /// Adds a key to a user.
+    /// Adds an access key to a user.
     ///
     /// # Errors
     /// `UserRefused`, `InvalidArgument`, `Busy`, `Unavailable`.
@@ -147,7 +149,7 @@ impl Objects {
         self.user(name).await?.ok_or_else(|| ObjectError::UserRefused { name: name.to_owned(), refusal })
     }
 
-    /// All active users, by name.
+    /// All active users, sorted by name.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -156,7 +158,7 @@ impl Objects {
         queries::users(&view).map_err(index_error)
     }
 
-    /// All active groups, by name.
+    /// All active groups, sorted by name.
     ///
     /// # Errors
     /// `Unavailable`.

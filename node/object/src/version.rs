@@ -1,4 +1,5 @@
-//! Versions as clients see them: their visible ids, default retention for new ones, and listings of all versions.
+//! Versions as clients see them: their visible ids, the default retention of new versions, and listings of all
+//! versions.
 //!
 //! Invariants: a bucket that never had versioning shows no version ids. Every page reads each partition at a raft read
 //! index taken after the request arrived (listing-complete-or-error).
@@ -29,10 +30,12 @@ pub struct ListVersionsRequest {
     pub prefix: String,
     /// An empty delimiter counts as none.
     pub delimiter: Option<String>,
-    /// Exclusive, unless `after_version` is given: then the older versions of this key are included.
+    /// The listing begins after this key. If `after_version` is given, it also includes the versions of this key that
+    /// are older than `after_version`.
     pub after_key: Option<String>,
     pub after_version: Option<VersionName>,
-    /// The most versions and common prefixes together, limited to `LIST_PAGE_MAX`; 0 gives an empty page.
+    /// The maximum number of versions and common prefixes together. It is capped at `LIST_PAGE_MAX`. 0 gives an empty
+    /// page.
     pub limit: usize,
 }
 
@@ -40,7 +43,7 @@ pub struct ListVersionsRequest {
 pub struct VersionInfo {
     pub key: ObjectKey,
     pub version: VersionId,
-    /// The position among the versions of its key. The newest version has the greatest.
+    /// The position among the versions of its key. The newest version has the greatest position.
     pub place: Stamp,
     /// The version came from another store, and no client has written or deleted it here.
     pub is_imported: bool,
@@ -48,7 +51,7 @@ pub struct VersionInfo {
     pub shown_version: VersionName,
     pub is_latest: bool,
     pub last_modified_unix_ms: u64,
-    /// `None`: a delete marker.
+    /// `None` for a delete marker.
     pub object: Option<ObjectInfo>,
 }
 
@@ -60,7 +63,7 @@ pub struct VersionsPage {
     pub truncated: bool,
     /// For a truncated page: the last key or common prefix.
     pub next_key: Option<String>,
-    /// For a truncated page that ended with a version.
+    /// The id of the last version, if the page is truncated and ends with a version.
     pub next_version: Option<VersionId>,
 }
 
@@ -92,14 +95,15 @@ pub(crate) fn with_default_lock(
     Ok(attributes)
 }
 
-/// The order of versions in a page: key, then the newest first; a common prefix has no place.
+/// The sort key in a page of versions: first the object key, then the version's position, newest first. A common prefix
+/// has no position.
 type Place = (String, Option<Reverse<Stamp>>);
 
 impl Objects {
-    /// One page over all partitions.
+    /// Returns one page of a bucket's versions, merged from all partitions.
     ///
     /// # Errors
-    /// `NoSuchBucket`; `Unavailable` when one partition can't be read: never a partial page.
+    /// `NoSuchBucket`; `Unavailable` when one partition can't be read. A partial page is never returned.
     pub async fn list_versions(&self, request: ListVersionsRequest) -> Result<VersionsPage, ObjectError> {
         let bucket = self.inner.bucket_row(&request.bucket).await?;
         let limit = request.limit.min(LIST_PAGE_MAX);

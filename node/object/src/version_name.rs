@@ -7,7 +7,8 @@ use meridian_index::kv::KvRead;
 use meridian_index::{IndexError, ObjectVersion, VersionId, VersionIdError, queries};
 use meridian_types::{BucketId, ObjectKey};
 
-/// Lengths of ids from other stores. S3 allows 1024 bytes. An id below the minimum is probably a mistake.
+/// The accepted lengths of version ids from other stores. S3 allows 1024 bytes. An id that is shorter than the minimum
+/// is probably a client's mistake.
 const ORIGINAL_LENGTH_MIN: usize = 20;
 const ORIGINAL_LENGTH_MAX: usize = 1024;
 

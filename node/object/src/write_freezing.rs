@@ -28,19 +28,20 @@ use crate::{ObjectError, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep
 
 /// How long the other datacenters may take to raise or lift a write freeze.
 const WRITE_FREEZE_WAIT: Duration = Duration::from_secs(15);
-/// How long an agreement waits for the logs of the members, up to their write freezes, to be applied where they are
-/// needed.
+/// How long the coordinator waits for replication after the members are frozen. Their logs must be applied, up to the
+/// write freezes, in the datacenters that need them.
 pub(crate) const LOGS_WAIT: Duration = Duration::from_secs(5);
 /// The pause between two requests to members that are behind.
 pub(crate) const LAGGING_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a catalog may take to report the outcome of an attempt.
 const OUTCOME_WAIT: Duration = Duration::from_secs(10);
 
-/// Takes one step of an attempt's write freeze of `bucket` in all local partitions, and reports the state here. Serves
-/// a peer's `WriteFreezeBucket` and the local half of an agreement (freeze-bucket-everywhere).
+/// Raises or lifts an attempt's write freeze of `bucket` in all local partitions, and reports the state of this
+/// datacenter. The coordinator calls it in its own datacenter, and the other members call it at the coordinator's
+/// request (freeze-bucket-everywhere).
 ///
 /// # Errors
-/// `Busy`, `Unavailable`: partitions frozen before the failure stay frozen until lifted.
+/// `Busy`, `Unavailable`. Partitions that were frozen before the failure stay frozen until their freeze is lifted.
 pub async fn freeze_bucket(
     meta: &Meta,
     datacenter: DatacenterId,
@@ -55,7 +56,8 @@ pub async fn freeze_bucket(
         .map_err(meta_error)?;
     let empty = is_empty(meta, bucket).await?;
     let (mut positions, mut applied) = (Vec::new(), Vec::new());
-    // After the write freeze no mutation of the bucket follows, so the heads read now include all earlier ones.
+    // No mutation of the bucket can follow the write freeze. So the log positions that are read now cover all of its
+    // mutations.
     for partition in meta.partitions() {
         let view = meta.read(partition).await.map_err(meta_error)?;
         let head = queries::log_head(&view, datacenter).map_err(index_error)?.position;
@@ -111,7 +113,8 @@ pub async fn write_freeze_outcome(
     queries::write_freeze_outcome(&catalog, bucket, attempt).map_err(index_error)
 }
 
-/// An agreement in progress on this node; there is at most one per bucket.
+/// Coordinates one attempt to get all members to agree on a change of a bucket. A node runs at most one attempt per
+/// bucket.
 pub(crate) struct WriteFreezeCoordinator {
     inner: Inner,
     bucket: BucketId,
@@ -125,7 +128,7 @@ impl Drop for WriteFreezeCoordinator {
 }
 
 impl WriteFreezeCoordinator {
-    /// `None` while another agreement for the bucket is in progress here.
+    /// Starts an attempt. Returns `None` while another attempt for the bucket is in progress on this node.
     pub(crate) fn start(inner: &Inner, bucket: BucketId) -> Option<Self> {
         let attempt =
             WriteFreezeAttempt { datacenter: inner.config.datacenter, attempt: name_of(inner.control.node()) };
@@ -137,7 +140,7 @@ impl WriteFreezeCoordinator {
         Some(Self { inner: inner.clone(), bucket, attempt })
     }
 
-    /// Freezes the bucket in the local catalog: once, and before any other member is called.
+    /// Freezes the bucket in the local catalog. Call it only once, and before any other member is contacted.
     pub(crate) async fn hold(&self) -> Result<(), ObjectError> {
         let catalog = self.inner.meta.write_freeze(PartitionId::CATALOG, self.bucket, self.attempt, true);
         within(WRITE_FREEZE_WAIT, "the catalog here took too long to freeze the bucket", catalog)
@@ -153,7 +156,7 @@ impl WriteFreezeCoordinator {
         step_elsewhere(&self.inner, self.bucket, self.attempt, WriteFreezeStep::Raise).await
     }
 
-    /// Freezes the bucket in all members, and returns their reports, including this one's.
+    /// Freezes the bucket in all members, and returns their reports, including the report of this datacenter.
     pub(crate) async fn raise(&self) -> Result<Vec<WriteFreezeReport>, ObjectError> {
         let here = self.raise_here().await?;
         let mut reports = self.raise_elsewhere().await?;
@@ -202,8 +205,9 @@ impl WriteFreezeCoordinator {
         Ok(())
     }
 
-    /// Ends the attempt, whatever its outcome: from here on it can't commit. Lifts its write freezes everywhere and
-    /// gives every partition the bucket's home from the catalog. The write freezes of a deleted bucket stay.
+    /// Ends the attempt, whatever its outcome. After this call the attempt can't commit. Lifts its write freezes
+    /// everywhere and gives every partition the bucket's home from the catalog. The write freezes of a deleted bucket
+    /// stay.
     ///
     /// # Errors
     /// `Unavailable`: an unreachable member stays frozen until it has queried the outcome itself.
@@ -224,8 +228,8 @@ impl WriteFreezeCoordinator {
         Ok(outcome)
     }
 
-    /// Calls `end` after a failed agreement: members that are unreachable now will query the outcome. `None` when the
-    /// outcome is still unknown.
+    /// Calls `end` after a failed agreement, and only logs an error, because unreachable members later query the
+    /// outcome themselves. Returns the outcome, or `None` if `end` failed.
     pub(crate) async fn give_up(&self) -> Option<WriteFreezeOutcome> {
         match self.end().await {
             Ok(outcome) => Some(outcome),

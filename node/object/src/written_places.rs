@@ -3,8 +3,8 @@
 //! writes there (read-your-write-anywhere).
 //!
 //! A causal token (session-waits-for-token) is too coarse for this, because it names one stamp for the whole
-//! datacenter. Every partition would have to be closed up to that stamp, which can take seconds. An entry of one
-//! partition arrives in a round trip.
+//! datacenter. The closed timestamp of every partition would have to reach that stamp, which can take seconds. An entry
+//! of one partition arrives in a round trip.
 //!
 //! Invariants: each stamp belongs to an entry of this datacenter's own log in that partition. The text form has at most
 //! `TEXT_LENGTH_MAX` bytes, because more than `PLACES_MAX` partitions are written as `many`.
@@ -18,12 +18,12 @@ use meridian_types::{PartitionId, Timestamp};
 /// The header that lists these partitions and stamps in a response to another datacenter.
 pub const WRITTEN_HEADER: &str = "meridian-written";
 
-/// The most partitions that are named.
+/// The maximum number of partitions that are listed individually.
 const PLACES_MAX: usize = 64;
 /// The longest accepted text. Each place takes at most 5 digits for the partition, 16 for the stamp, and two
 /// separators.
 const TEXT_LENGTH_MAX: usize = PLACES_MAX * (5 + 16 + 2);
-/// The text for more partitions than are named.
+/// The text that replaces the list if there are more than `PLACES_MAX` partitions.
 const MANY: &str = "many";
 
 /// Entries of one datacenter's logs.
@@ -59,7 +59,7 @@ impl WrittenPlaces {
     }
 }
 
-/// `PARTITION:STAMP,…`, the stamp in hex digits; or `many`.
+/// The text form is `PARTITION:STAMP,…` with hexadecimal stamps, or `many`.
 impl fmt::Display for WrittenPlaces {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::Named(places) = self else { return f.write_str(MANY) };

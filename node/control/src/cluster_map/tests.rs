@@ -81,7 +81,7 @@ impl Group {
         self.map().node(NodeId(node)).unwrap().state
     }
 
-    /// An open volume on node 1.
+    /// Registers a volume on node 1.
     fn volume(&mut self) -> VolumeRecord {
         let (code, created) = ("000".parse().unwrap(), Timestamp::from_raw(5));
         let (primary, secondaries, mirrors) = (NodeId(1), vec![], vec![]);

@@ -1,4 +1,4 @@
-//! Tests each command against a map in memory.
+//! Tests each command against an in-memory store.
 
 use meridian_index::kv::MemoryKv;
 use meridian_types::{Incarnation, PartitionId, RequestId};

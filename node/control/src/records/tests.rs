@@ -1,4 +1,4 @@
-//! The bytes of rows and commands: golden, round trip, damaged.
+//! Tests the encoding of rows and commands: the exact bytes, round trips, and the rejection of damaged bytes.
 
 use meridian_index::kv::MemoryKv;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Copies, replaced files and lost disks against a map in memory.
+//! Tests the commands for copies, replaced files, lost nodes and moved mirrors on an in-memory key-value store.
 
 use meridian_index::kv::MemoryKv;
 use meridian_types::{DatacenterId, RequestId};
@@ -141,7 +141,7 @@ fn a_lost_node_registers_no_more_and_leaves_no_files_to_delete() {
     assert_eq!(group.file(1), None);
 }
 
-/// Node 1 has a mirror that grows and one that is whole; W_data of datacenter 1 is 50.
+/// Node 1 holds one growing mirror and one complete mirror. The data watermark (W_data) of datacenter 1 is 50.
 fn with_mirrors() -> Group {
     let mut group = Group::new();
     group.apply(Command::AssignMirrors { volumes: vec![mirror(1), mirror(2)], node: NodeId(1) });

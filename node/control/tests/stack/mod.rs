@@ -1,4 +1,5 @@
-//! One node's real stack under `Control`: RocksDB and volumes in a directory of its own, single-voter raft.
+//! Runs `Control` on the real components of one node: RocksDB and volume files in a test directory, and a raft group
+//! with a single voter.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,7 +20,7 @@ use meridian_volume_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
 use meridian_wire::LocalNode;
 use tonic::transport::Channel;
 
-/// Nothing here takes this long; a test that waits for it has failed.
+/// The timeout for waits in the tests. It expires only if a test has failed.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const NODE: NodeId = NodeId(1);
 
@@ -60,7 +61,7 @@ fn node_info() -> NodeInfo {
     }
 }
 
-/// A member of datacenters 1, 2 and 3, with the code 200.
+/// The configuration of a node in datacenter 1. The cluster has datacenters 1, 2 and 3, and the replica code 200.
 fn config(boot_counter: u64) -> ControlConfig {
     ControlConfig {
         datacenter: datacenter(1),
@@ -114,7 +115,7 @@ impl Stack {
         Self::try_start_with(directory, boot_counter, VolumeOptions::default()).await
     }
 
-    /// With volumes that accept no more than `size_max` bytes.
+    /// Starts a node whose volumes accept no more than `size_max` bytes.
     pub async fn start_with_small_volumes(directory: &Path, size_max: u64) -> Self {
         Self::try_start_with(directory, 1, VolumeOptions { size_max }).await.unwrap()
     }

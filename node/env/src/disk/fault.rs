@@ -1,8 +1,8 @@
 //! A disk that fails on request, for tests of the layers above it.
 //!
-//! Each planned fault has a kind of operation, a suffix of the file's path, and the number of such operations before
-//! the one that fails. After that the usual rule applies: a failed sync or write fails the whole disk. A disk can also
-//! be stalled: its syncs then wait until it is resumed.
+//! A planned fault specifies a kind of operation, a suffix of the file's path, and how many matching operations succeed
+//! before one fails. An injected fault has the same effect as a real one: a failed sync or write fails the whole disk,
+//! unless the write only ran out of space. A disk can also be stalled: its syncs then wait until it is resumed.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -107,7 +107,7 @@ impl Plan {
     }
 }
 
-/// Any disk, with planned faults.
+/// Wraps another disk and injects the planned faults.
 #[derive(Debug)]
 pub struct FaultDisk {
     inner: Arc<dyn Disk>,
@@ -148,7 +148,8 @@ impl FaultDisk {
         self.plan.moved.notify_all();
     }
 
-    /// Sets the reported free space; `None` reports that of the underlying disk. Writes do not change it.
+    /// Sets the value that `free_bytes` returns. Writes do not change this value. With `None`, the free space of the
+    /// underlying disk is returned.
     pub fn set_free(&self, bytes: Option<u64>) {
         *self.plan.free_bytes.lock() = bytes;
     }

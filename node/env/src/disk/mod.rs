@@ -10,7 +10,7 @@
 //!   every later write, sync, truncate, rename, create and remove returns `DiskError::Failed` (failed-sync-is-final).
 //!   Reads continue, because every file format has checksums that reveal damage.
 //! - A read is short only at the end of the file.
-//! - No data is durable before `sync_data`, and no name before `sync_directory`.
+//! - File contents are durable only after `sync_data`. File names are durable only after `sync_directory`.
 
 mod fault;
 mod on_demand;
@@ -64,7 +64,7 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Opens a file for reading and writing.
     ///
     /// # Errors
-    /// `Io`, for which `is_not_found` may hold.
+    /// `Io`. If the file does not exist, `is_not_found` returns true.
     fn open(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError>;
 
     /// Creates a directory and its parents; succeeds if it exists.
@@ -96,11 +96,12 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Length in bytes.
     fn length(&self) -> Result<u64, DiskError>;
 
-    /// Fills `buffer` from `offset`; returns how many bytes there were before the end of the file.
+    /// Fills `buffer` from `offset`. Returns the number of bytes read, which is smaller than the buffer only at the end
+    /// of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, DiskError>;
 
-    /// Appends up to `size` bytes from `offset` to `buffer`; returns how many there were before the end of the file.
-    /// Suited to large reads, because the memory does not have to be cleared first.
+    /// Appends up to `size` bytes from `offset` to `buffer`, and returns the number of bytes read. Suited to large
+    /// reads, because the memory does not have to be cleared first.
     fn append_at(&self, buffer: &mut Vec<u8>, size: usize, offset: u64) -> Result<usize, DiskError> {
         let start = buffer.len();
         buffer.resize(start + size, 0);
@@ -124,7 +125,7 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     fn truncate(&self, length: u64) -> Result<(), DiskError>;
 
     /// Returns the space of a range inside the file to the file system; the range then reads as zeros. The length of
-    /// the file stays. Returns false if the file system can't do that, and nothing has changed.
+    /// the file does not change. Returns false, and changes nothing, if the file system does not support holes.
     ///
     /// Only whole blocks of the file system (`HOLE_ALIGNMENT`) free any space.
     fn punch_hole(&self, offset: u64, length: u64) -> Result<bool, DiskError>;

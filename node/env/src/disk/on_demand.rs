@@ -27,7 +27,7 @@ pub struct OnDemandDisk {
 #[derive(Debug)]
 struct OpenFiles {
     open_max: usize,
-    /// Counts uses, so that the least recently used file is known.
+    /// A counter that increases with each file access. It is used to find the least recently used files.
     clock: AtomicU64,
     files: Mutex<Vec<Weak<Shared>>>,
 }
@@ -109,8 +109,8 @@ impl Shared {
 }
 
 impl OnDemandFile {
-    /// Runs a change of the file. The change is counted only after it has ended, because a sync that began earlier may
-    /// not include it.
+    /// Runs an operation that modifies the file. `writes` is incremented only after the operation has ended. Otherwise
+    /// a concurrent sync could count the operation as synced without including its data.
     fn change<T>(&self, act: impl FnOnce(&dyn DiskFile) -> Result<T, DiskError>) -> Result<T, DiskError> {
         self.with(|file| {
             let outcome = act(file);

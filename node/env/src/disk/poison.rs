@@ -24,12 +24,13 @@ impl Poison {
         self.reason.get().cloned()
     }
 
-    /// Returns the error of a write, and fails the disk unless it is only full.
+    /// Marks the disk as failed after a write error, unless the write only ran out of space. Returns the error.
     pub(super) fn after_write(&self, error: DiskError) -> DiskError {
         if error.is_no_space() { error } else { self.after_sync(error) }
     }
 
-    /// Returns the error of a sync, and fails the disk, even if it is only full: any of the data may be lost.
+    /// Marks the disk as failed after a sync error, and returns the error. This includes out-of-space errors, because
+    /// any unsynced data may be lost.
     pub(super) fn after_sync(&self, error: DiskError) -> DiskError {
         if self.reason.set(error.to_string()).is_ok() {
             tracing::error!(%error, "disk failed: nothing is written to it any more");

@@ -1,7 +1,7 @@
 //! The machine's file system.
 //!
-//! Invariants: one failed sync or write fails the whole disk (see `disk`). A short vectored write is continued, because
-//! the kernel may stop a write early at a signal or a size limit.
+//! Invariants: one failed sync or write fails the whole disk, unless the write only ran out of space (see `disk`). A
+//! short vectored write is continued, because the kernel may stop a write early at a signal or a size limit.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -16,7 +16,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::poison::Poison;
 use super::{Disk, DiskError, DiskFile};
 
-/// Most pieces in one vectored write (IOV_MAX of Linux).
+/// The maximum number of pieces in one vectored write (IOV_MAX of Linux).
 const PIECES_MAX: usize = 1024;
 
 /// Files of the operating system. Clones of the `Arc` are the same failure domain.

@@ -5,9 +5,10 @@
 //! - Synced data always survives completely.
 //! - Each sector of an unsynced write may survive or not, regardless of the order of the writes. A lost sector before a
 //!   surviving one reads as zeros.
-//! - Any prefix of the unsynced name changes survives, because the journals of common file systems keep their order.
+//! - Unsynced creates, renames and removals survive up to a random point, and all later ones are lost. The journals of
+//!   common file systems preserve the order in the same way.
 //!
-//! Handles from before the cut return EIO from then on; `restore` makes the device usable again.
+//! Files that were opened before the power cut return I/O errors from then on. `restore` makes the device usable again.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};

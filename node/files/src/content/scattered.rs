@@ -1,8 +1,8 @@
-//! Writes to many places of a large file. These writes share the memory that was reserved for whole parts.
+//! Buffers random writes to a large file in small pages. The pages use the memory that was reserved for whole parts.
 //!
-//! A file first reserves each part that is written, because most files are written from the start to the end. A program
-//! that writes in random places would use the whole budget after a few writes, and the file would be stored again and
-//! again. Instead, the file keeps its reservations, and uses them for small pages:
+//! Initially, a file reserves memory for a whole part when it first writes to that part, because most files are written
+//! from the start to the end. A program that writes in random places would use the whole budget after a few writes, and
+//! the file would be stored again and again. Instead, the file keeps its reservations, and uses them for small pages:
 //!
 //! ```text
 //!   reservations   ████████ ████████ ████████ ████████      of one part each
@@ -19,8 +19,8 @@ use super::Part;
 use crate::extents::Extents;
 use crate::write_buffer::Reservation;
 
-/// Minimum number of buffered parts for a switch to pages. With fewer, too little memory would remain for pages besides
-/// the parts being assembled.
+/// Minimum number of buffered parts for a switch to pages. A commit needs some of the reserved memory to assemble
+/// parts, so with fewer parts too little would remain for pages.
 const PARTS_MIN: usize = 4;
 /// One in this many reservations is kept for parts being assembled.
 const SENDING_SHARE: usize = 8;
@@ -29,7 +29,7 @@ const PAGES_IN_PART: u64 = 512;
 pub(super) struct ScatteredWrites {
     part_size: u64,
     page_size: u64,
-    /// The pages by their number in the file. All of them are full pages.
+    /// The pages by their number in the file. Each has `page_size` bytes, even if only some of them were written.
     pages: BTreeMap<u64, Box<[u8]>>,
     /// The ranges of the file that were written.
     written: Extents,
@@ -112,7 +112,7 @@ impl ScatteredWrites {
         self.written.gaps(range)
     }
 
-    /// The parts of the file that were written.
+    /// The indexes of the parts that contain written bytes.
     pub fn parts(&self) -> BTreeSet<u32> {
         let written = self.written.within(0..u64::MAX);
         written.into_iter().flat_map(|range| part_numbers(&range, self.part_size)).collect()

@@ -1,4 +1,5 @@
-//! Files over an in-memory store: their content compared with a vector, and the write budget under pressure.
+//! Tests `FileContent` on an in-memory store. The tests compare a file's content with a `Vec<u8>` model, and check the
+//! behaviour when the write budget is exhausted.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -169,7 +170,7 @@ async fn attributes_are_stored_without_the_content() {
     assert_eq!((mode(&store), store.content("k").unwrap().len()), (0o100_640.to_string(), 40));
 }
 
-/// One file has a part in memory and is no longer written, such as a log. Another file needs the memory.
+/// One file, such as a log file, has a part in memory and is no longer written. Another file needs the memory.
 #[tokio::test(start_paused = true)]
 async fn an_idle_file_gives_its_memory_to_a_writer() {
     let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(PART));

@@ -21,7 +21,7 @@ fn version(modified_ms: u64) -> SourceVersion {
     SourceVersion { id: None, modified_ms, etag: Some(modified_ms.to_string()), size: 10 }
 }
 
-/// A source without versions, and what is here.
+/// A simulated unversioned source, and the local bucket that it is imported into.
 struct World {
     link: Option<ImportLink>,
     source: BTreeMap<String, SourceVersion>,
@@ -90,7 +90,8 @@ impl World {
         }
     }
 
-    /// Runs until the machine ends, or until `is_enough`. With failures, it is also restarted now and then.
+    /// Runs until the machine ends or `is_enough` returns true. If failures are enabled, the machine is also restarted
+    /// at random. Returns false after `EFFECTS_MAX` effects.
     fn run(&mut self, is_enough: impl Fn(&World, &ImportProgress) -> bool) -> bool {
         let mut job = Job::new(self.saved.clone());
         let mut effects = job.step(self.now_ms, self.link.as_ref(), Event::Woke);

@@ -20,7 +20,7 @@ fn written(modified_ms: u64, etag: Option<&str>) -> HereVersion {
     HereVersion { version: VersionId::Null, modified_ms, etag, size: 7, is_imported: false, id: None }
 }
 
-/// Performs the steps of an import on what is here, as `Objects::import_version` and `remove_import` do.
+/// Applies the steps of an import to the local versions, as `Objects::import_version` and `remove_import` do.
 fn perform(here: &mut Vec<HereVersion>, steps: &[Step]) {
     for step in steps {
         match step {

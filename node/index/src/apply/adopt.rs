@@ -1,14 +1,15 @@
 //! Merges the rows of another datacenter into this one (absence-is-merged). A datacenter needs such a full copy if it
-//! is new, has lost its disks, or was away until the log entries that it needs were removed.
+//! is new, has lost its disks, or was disconnected for so long that the log entries that it needs have been removed.
 //!
-//! Each row is merged with the local row, as if its log entry had arrived. So an empty partition is filled, and a
-//! partition that continued in isolation keeps its own writes. Merging a row twice is harmless. The replication cursors
-//! move only after all rows are merged, to the log positions that these rows cover. Log replication continues from
-//! there.
+//! Each row is merged with the local row, as if its log entry had arrived. An empty partition therefore receives all
+//! rows, and a partition that accepted writes while it was disconnected keeps those writes. Merging a row twice is
+//! harmless. The replication cursors move only after all rows are merged, to the log positions that these rows cover.
+//! Log replication continues from there.
 //!
-//! Invariants: a part (one batch of copied rows) is merged completely or not at all, and only after the previous part;
-//! a cursor never moves back; the log of an origin has no gap, because its entries before the new cursor are removed
-//! first.
+//! Invariants:
+//! - A part (one batch of copied rows) is merged completely or not at all, and only after the previous part.
+//! - A cursor never moves back.
+//! - The stored log of a datacenter has no gap. Before its cursor jumps forward, its older entries are removed.
 
 use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
@@ -61,7 +62,7 @@ enum Copied {
         row: RenameRow,
     },
     Bucket(Box<StoredBucket>),
-    /// Maps the id of a bucket to its name, also for earlier buckets of that name.
+    /// Maps the id of a bucket to its name. Deleted buckets keep this row, even if their name is used again.
     BucketName(Bytes),
     User(Box<UserRow>),
     Group(Box<GroupRow>),
@@ -69,7 +70,7 @@ enum Copied {
 }
 
 impl Copied {
-    /// When the row was last written; zero if that does not matter to later writes.
+    /// When the row was last written. Returns zero for kinds of rows whose stamps later writes do not have to exceed.
     fn stamped(&self) -> Timestamp {
         match self {
             Self::Version { row, .. } => row.stamp.timestamp,
@@ -96,14 +97,15 @@ impl<P: Plant> Apply<'_, '_, P> {
     ) -> Result<Response, MachineError> {
         let known = copy_row(self.view)?;
         let row = match known {
-            // The copy of an incomplete partition continues, whatever reason the new command gives.
+            // An unfinished copy continues if the new command gives the same reason. If the partition is incomplete,
+            // the copy continues whatever the reason is.
             Some(row) if !again && !row.is_done() && (row.reason == reason || row.is_incomplete()) => row,
             Some(row) if row.began >= began => row,
             _ => {
                 let row = CopyRow::new(reason, began);
                 if row.is_incomplete() && self.state.next == Sequence::ZERO.next() {
-                    // Reset the closed timestamp. Restored entries of the local log may have stamps below a timestamp
-                    // that was closed since this datacenter restarted.
+                    // Reset the closed timestamp. This datacenter may have closed a timestamp since it restarted, and
+                    // the entries of its own log that it is about to restore may be older than that.
                     self.state.closed = Timestamp::ZERO;
                 }
                 self.view.put(keys::COPY.to_vec(), row.to_record());
@@ -126,7 +128,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             Ok(_) => return response(Some(copy), Some("the part ends before it begins".to_owned())),
             Err(reason) => return response(Some(copy), Some(reason)),
         };
-        // stamps-only-rise: a later local write must be above everything that can be read here.
+        // stamps-only-rise: a later local write must get a greater stamp than every row that can be read here.
         self.state.greatest = self.state.greatest.max(part.greatest());
         copied.into_iter().try_for_each(|row| self.merge_copied(row))?;
         copy.rows += part.rows.len() as u64;
@@ -156,8 +158,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Response::Copy { row: Some(Box::new(copy)), refusal: None })
     }
 
-    /// Moves the cursors to the log positions that the copied rows cover. Returns false while older entries are still
-    /// to be removed.
+    /// Moves the cursors to the log positions that the copied rows cover. A log's older entries are removed first, in
+    /// batches. Returns false if some of them remain.
     fn take_logs(&mut self, copy: &CopyRow) -> Result<bool, MachineError> {
         for log in &copy.logs {
             let (origin, to) = (log.origin(), log.at());
@@ -182,8 +184,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(true)
     }
 
-    /// After this datacenter has lost its disks, moves the head of its log to the last entry that other datacenters
-    /// have. Nothing was written to the log since the loss, because the partition is incomplete.
+    /// Moves the head of this datacenter's own log to the last entry that other datacenters have. This is needed after
+    /// its disks were lost. Nothing was written to the log since the loss, because an incomplete partition refuses
+    /// writes.
     fn take_head(&mut self, log: &CopiedLog) -> Result<bool, MachineError> {
         let Cursor { position, applied_through } = log.cursor;
         if position.sequence < self.state.next {
@@ -205,7 +208,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(keys::log_trimmed(log.origin()), last.to_record());
     }
 
-    /// Decodes a row, if it is valid for this group. The row comes from another datacenter, so it is not trusted.
+    /// Decodes a row, and checks that it is valid for this raft group. The row comes from another datacenter, so it is
+    /// not trusted.
     fn copied(&self, row: &CopiedRow) -> Result<Copied, String> {
         let CopiedRow { key: place, value } = row;
         let misplaced = || format!("an invalid row with the key {}", hex::encode(&place[..place.len().min(40)]));
@@ -272,8 +276,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     fn merge_copied(&mut self, copied: Copied) -> Result<(), MachineError> {
-        // Also advance past the row's own stamp. A source that is itself merging a copy has rows that none of its logs
-        // contains yet.
+        // Raise the greatest known timestamp to the row's own stamp too. The positions of the source's logs are not
+        // enough: if the source is itself merging a copy, it has rows that none of its logs contains yet.
         self.state.greatest = self.state.greatest.max(copied.stamped());
         match copied {
             Copied::Version { bucket, key, row } => {
@@ -289,8 +293,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 Ok(())
             }
             Copied::Superseded { place, superseding, row } => {
-                // Skip the row if the local stable-data time has passed it: it is already reclaimed here, or is waiting
-                // to be reclaimed.
+                // Skip the row if the local stable-data time has passed the write that superseded it. In that case this
+                // datacenter has already reclaimed the row, or has it in its own reclaim queue.
                 let is_due = superseding.timestamp > queries::stable(self.view)?.data;
                 if is_due && self.view.get(&place)?.is_none() {
                     self.view.put(place.to_vec(), row);

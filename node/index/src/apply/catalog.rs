@@ -1,4 +1,4 @@
-//! The catalog's mutations of buckets.
+//! Creates, changes and deletes buckets in the catalog.
 //!
 //! Gateways check permissions. The calling code runs the two phases of a bucket deletion (freeze-bucket-everywhere),
 //! and this module performs the last step.
@@ -93,8 +93,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::BucketUpdated)
     }
 
-    /// Performs an operation that all members agreed on while `attempt` had frozen the bucket in each of them. The
-    /// attempt must still hold its write freeze in the catalog. The same raft entry lifts that freeze.
+    /// Performs an operation that all members agreed on. For that agreement, `attempt` has frozen the bucket in every
+    /// member. The attempt must still hold its write freeze in the catalog. The same raft entry lifts that freeze.
     pub(super) fn under_write_freeze(
         &mut self,
         stamp: Stamp,
@@ -106,8 +106,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(Outcome::Frozen);
         }
         let outcome = match operation {
-            // If the bucket was created and deleted in the meantime, the write freezes belong to the earlier bucket of
-            // this name.
+            // A bucket of this name may have been created and deleted since the attempt began. The new bucket would
+            // then get another id than the one that was frozen, so refuse to create it.
             Operation::CreateBucket { name, .. } if self.next_bucket_id(&name)? != bucket => Outcome::Frozen,
             Operation::CreateBucket { name, settings, owner } => self.create_bucket(stamp, name, settings, owner)?,
             Operation::DeleteBucket { name, bucket: of } if of == bucket => self.delete_bucket(stamp, &name, bucket)?,
@@ -130,7 +130,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         SettingStamp { stamp, origin: self.next_place(), cursors: self.state.cursors.clone() }
     }
 
-    /// Writes a local change of a bucket's row, stamped `row.updated`, to the row and to the log.
+    /// Stores a bucket row that was changed locally, and appends it to the log. The entry's stamp is `row.updated`.
     fn change_bucket(&mut self, row: BucketRow) -> Result<(), MachineError> {
         let (stamp, origin, cursors) = (row.updated, self.next_place(), self.state.cursors.clone());
         let mutation = Mutation::Bucket(row);
@@ -157,7 +157,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(keys::bucket_name(row.id, &row.name), Vec::new());
         if incoming.row.id != row.id {
             // The incoming row belongs to an earlier bucket of this name, which may never have been the current row
-            // here. Record its id too, so that its write freezes are recognized as permanent.
+            // here. Record its id too, so that this bucket is known to be deleted and its write freezes are recognized
+            // as permanent.
             self.view.put(keys::bucket_name(incoming.row.id, &row.name), Vec::new());
         }
         self.view.put(keys::bucket(&row.name), outcome.merged.to_record());

@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - A newer row is never replaced by an older one. A damaged newer row is rebuilt if a log still has its write.
-//! - A missing row is not restored if it may have been deleted, and its tombstone removed, since the comparison.
+//! - A missing row is restored only if it is certain that it was not deleted after the comparison. Such a delete leaves
+//!   no trace once its tombstone is removed.
 //! - On a replica whose row is right, a correction changes nothing.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Sound, Timestamp};
@@ -68,8 +69,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             Stored::Nothing => self.place_whole(bucket, key, right, None)?,
             // The bucket's usage already counts the damaged row, so it is not updated here.
             Stored::Damaged => {
-                // The damaged row may be newer than the row of the other datacenter. In that case the log entry of its
-                // write is still kept. If the log can't be read, the correction is still better than the damaged row.
+                // The damaged row may be newer than the row of the other datacenter. In that case a log still has the
+                // entry that wrote it, so rebuild the row from that entry. If the log can't be read, the correction is
+                // still better than the damaged row.
                 let newest = newest_kept(self.view, self.datacenter(), (bucket, key), &right);
                 right = newest.ok().flatten().unwrap_or(right);
                 may_leave_tombstone = right.kind == VersionKind::Tombstone;
@@ -90,8 +92,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 self.write_version(place.to_vec(), &right, Some(&known))?;
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) => {
-                // This datacenter has missed the newer write. Advance the cursors so that the merge does not record a
-                // conflict.
+                // The stamps differ, so one datacenter has missed a write. Advance the cursors of the correct row past
+                // the local row, so that the merge does not record a conflict.
                 right.cursors.advance(known.stamp.datacenter, known.origin);
                 self.place_whole(bucket, key, right, Some(*known))?;
             }

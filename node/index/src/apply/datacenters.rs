@@ -1,7 +1,9 @@
-//! The catalog's mutation of datacenters.
+//! Changes the rows of datacenters in the catalog.
 //!
-//! The administrative commands decide when a datacenter joins, leaves or is forgotten. This module refuses changes that
-//! are invalid in any order of commands. Invariant: a change has no effect unless it was planned on the current row.
+//! The administrative commands decide when a datacenter joins, leaves or is forgotten. This module refuses only changes
+//! that are invalid regardless of the order of those commands.
+//!
+//! Invariant: a change names the stamp of the row that it replaces. It is refused if the row has changed since.
 
 use meridian_types::{Plant, Stamp};
 

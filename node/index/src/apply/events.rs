@@ -1,4 +1,4 @@
-//! How far webhooks have received the events of a partition.
+//! Records, for each webhook, up to which position it has received the events of a partition.
 //!
 //! Invariant: the progress of a webhook never moves back, so a former leader can't undo the progress that its successor
 //! has committed.

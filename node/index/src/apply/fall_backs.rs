@@ -1,8 +1,9 @@
-//! Fall-backs: a key whose newest bytes were lost with a datacenter returns to its newest complete version
-//! (`forgotten-leaves-last`).
+//! Applies fall-backs. If the bytes of a key's newest version were lost with a datacenter, the key returns to its
+//! newest complete version (`forgotten-leaves-last`).
 //!
-//! Invariants: a fall-back has no effect unless it was planned on the current version; the restored
-//! version leaves the reclaim queue in the same write set, in every datacenter.
+//! Invariants:
+//! - A fall-back names the stamp of the lost version. It has no effect if that version has been replaced since.
+//! - In every datacenter, the write set that restores a version also removes it from the reclaim queue.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 
@@ -38,7 +39,8 @@ impl Operation {
 }
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// `lost` is the stamp of the version whose bytes are lost, `to` the row of the reclaim queue to return to.
+    /// Replaces or deletes a lost version. `lost` is the stamp of that version. `to` names the row of the reclaim queue
+    /// that is restored in its place.
     pub(super) fn fall_back(
         &mut self,
         stamp: Stamp,
@@ -46,8 +48,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         (version, lost): (VersionId, Stamp),
         to: Option<ReclaimName>,
     ) -> Result<Outcome, MachineError> {
-        // Ignore the bucket's home datacenter, because it may be the lost one. No datacenter could then repair the
-        // keys.
+        // Ignore the bucket's home datacenter, because it may be the lost one. If only the home could apply a
+        // fall-back, the keys could never be repaired.
         match self.refusal(bucket)? {
             None | Some(Outcome::HomeElsewhere { .. }) => {}
             Some(refusal) => return Ok(refusal),
@@ -84,7 +86,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(outcome)
     }
 
-    /// Merges a complete row from a log entry. If the row is a fall-back, its bytes are in use again.
+    /// Merges a complete row from a log entry. If the row is a fall-back, its bytes are in use again, so the version
+    /// that it restores is removed from the reclaim queue.
     pub(super) fn place_whole(
         &mut self,
         bucket: BucketId,

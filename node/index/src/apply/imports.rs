@@ -1,8 +1,8 @@
-//! Imported versions, and their removal while the import runs.
+//! Stores imported versions, and removes versions while an import runs.
 //!
 //! Invariants (import-yields):
 //! - An import stores a version only in a row that clients have neither written nor deleted.
-//! - A version that a client removes during the import leaves a tombstone that is not released like other tombstones.
+//! - A version that a client removes during the import leaves a tombstone that is kept even after every member has it.
 //!   So a later pass of the import does not restore the version.
 //! - A removal by the import itself loses against every client write, even an older one that arrives later.
 
@@ -36,7 +36,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.put(stamp, bucket, key, new, condition)
     }
 
-    /// Removes a version permanently, unless it is locked, from a bucket that is being imported.
+    /// Permanently removes a version from a bucket that is being imported, unless the version is locked.
     pub(super) fn remove_imported(
         &mut self,
         stamp: Stamp,
@@ -55,8 +55,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !row_meets(&existing, condition) {
             return Ok(Outcome::PreconditionFailed);
         }
-        // Only tombstones with an `Original` are kept for the import. So a null version that was written here gets an
-        // empty one.
+        // The import must not restore the version, so the tombstone has to be kept. That happens only if it has an
+        // `Original`. A version that a client wrote here has none, so its tombstone gets an empty one.
         let original = existing.original.clone().unwrap_or_default();
         let attributes = existing.body().map(|body| body.attributes_now());
         let now_unix_ms = stamp.timestamp.unix_ms();
@@ -127,7 +127,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 }
 
-/// The mode in which a mutation writes the row of this version.
+/// The `VersionMode` that makes a mutation write the row of this version.
 fn mode_of(version: VersionId) -> VersionMode {
     match version {
         VersionId::Null => VersionMode::Null,
@@ -135,8 +135,10 @@ fn mode_of(version: VersionId) -> VersionMode {
     }
 }
 
-/// Whether an import may overwrite a row. Versions with ids never change at their source, but a null version does, and
-/// a version that an import has removed may reappear.
+/// Whether an import may overwrite a row. The row must have been written by the import. An imported version with an id
+/// is not overwritten, because it never changes at the source. A null version is overwritten if it has changed at the
+/// source and has no annotations here. A tombstone that the import wrote is overwritten, because the version may
+/// reappear at the source.
 fn may_replace(existing: &ObjectVersion, new: &New) -> bool {
     if !existing.is_imported() || existing.kind == VersionKind::Tombstone {
         return existing.is_imported();

@@ -1,8 +1,10 @@
-//! Local proposals: each is applied once under its request id, with a stamp above everything applied before, or not at
-//! all.
+//! Applies the proposals of this datacenter. A proposal is applied at most once for each request id, and only if its
+//! stamp is above all stamps that were applied before.
 //!
-//! Invariants: every outcome except `Restamp` is remembered in the same write set (retry-under-request-id); a proposal
-//! with the outcome `Restamp` has changed nothing.
+//! Invariants:
+//! - The outcome of an applied proposal is remembered in the same write set as its changes (retry-under-request-id).
+//! - A proposal that is refused before it is applied changes nothing, and its outcome is not remembered. These outcomes
+//!   are `Restamp`, `Incomplete`, and `Misdirected` for a wrong datacenter or raft group.
 
 use meridian_types::{Plant, Planted, RequestId, UploadId};
 use serde::{Deserialize, Serialize};
@@ -22,7 +24,8 @@ use crate::rows::{Row, UploadRow, VersionKind, row};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Remembered {
     Outcome(Outcome),
-    /// In a slot of the ring: the request that occupies it.
+    /// The request that occupies a slot of the ring buffer of recent requests. When the slot is reused, the outcome of
+    /// this request is deleted.
     Request(RequestId),
     Upload(UploadId),
 }
@@ -51,9 +54,10 @@ impl<P: Plant> Apply<'_, '_, P> {
         if stamp.datacenter != self.datacenter() || operation.is_for_catalog() != self.machine.partition.is_catalog() {
             return Ok(Outcome::Misdirected);
         }
-        // stamps-only-rise: proposals may commit in another order than they were stamped, a new leader's clock may be
-        // slow, and a remote row may have been merged since. Uploads are checked too, because their stamps order the
-        // reclaim queue.
+        // stamps-only-rise: a stamp can be too low for three reasons. Proposals may commit in a different order than
+        // they were stamped, a new leader's clock may be slow, and a newer remote row may have been merged since the
+        // proposal was stamped. Operations on uploads are checked too, although most write no log entry, because their
+        // stamps order the reclaim queue.
         let is_late = stamp.timestamp <= self.state.greatest;
         if is_late && !self.plant.has(Planted::StampOrderNotChecked) {
             return Ok(Outcome::Restamp { above: self.state.greatest });

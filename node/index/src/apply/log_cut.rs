@@ -1,12 +1,14 @@
-//! Removes log entries that not every member has, and tracks their tombstones separately until all members have them.
+//! Removes log entries before every member has applied them. The tombstones that these entries wrote are tracked
+//! separately until every member has them.
 //!
-//! A tombstone is released (deleted) once every member has it. A pass over the logs finds such tombstones (`stable`).
-//! That pass would miss a tombstone whose entry was removed early, or that arrived with copied rows. So these
-//! tombstones get a marker row, and the pass also processes the markers. A member that must copy the partition, because
-//! the entries that it needs were removed, thus gets every tombstone that it has not applied (trim-the-released).
+//! A tombstone is released (deleted) once every member has it. The module `stable` finds such tombstones with a pass
+//! over the logs. That pass would miss a tombstone whose entry was removed early, or that arrived with copied rows. So
+//! these tombstones get a marker row, and the pass also processes the markers. A member that still needed the removed
+//! entries must copy the partition instead. The copy then contains every tombstone that this member has not applied
+//! (trim-the-released).
 //!
-//! Invariants: an entry that is not released yet is removed only in the write set that marks its tombstone; a command
-//! removes a bounded number of entries.
+//! Invariants: if an entry is removed before it is released, the same write set marks its tombstone; a command removes
+//! a bounded number of entries.
 
 use meridian_replicator::{Cursor, LogEntry, OriginCursor};
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Stamp, Timestamp};
@@ -23,7 +25,8 @@ use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::{Row, VersionKind};
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Removes the entries of a log up to `through`, except the last one. Returns true if more entries are due.
+    /// Removes the entries of a log up to `through`, but never the newest entry of the log. Returns true if more
+    /// entries remain to be removed.
     pub(super) fn cut_log(&mut self, origin: DatacenterId, through: OriginCursor) -> Result<bool, MachineError> {
         let last = if origin == self.datacenter() {
             OriginCursor { incarnation: self.state.head_incarnation, sequence: Sequence(self.state.next.0 - 1) }
@@ -34,7 +37,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.remove_entries(origin, |at| at <= through && at.sequence <= through.sequence && at < last)
     }
 
-    /// Removes the oldest entries of a log while `is_due` accepts them. Returns true if more are due.
+    /// Removes the entries of a log, oldest first, until `is_due` returns false for one. Returns true if it stopped
+    /// early, at `ENTRIES_TRIMMED_MAX` entries.
     pub(super) fn remove_entries(
         &mut self,
         origin: DatacenterId,
@@ -78,8 +82,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn save_tombstone(&mut self, stamp: Stamp, object_row: &[u8]) -> Result<(), MachineError> {
         let found = queries::place_and_version(self.view, object_row.to_vec())?;
         let is_there = found.is_some_and(|(_, row)| row.stamp == stamp && row.kind == VersionKind::Tombstone);
-        // The tombstone of a lost version is older than its log entry. Its stamp does not show which members have it,
-        // so it is kept.
+        // The tombstone of a lost version has the timestamp of the lost write, which is older than the tombstone's log
+        // entry. So its stamp does not show whether every member has it. It gets no marker, and is kept.
         let is_dated = stamp.datacenter.get() != FALL_BACK_DATACENTER;
         if is_there && is_dated && !self.plant.has(Planted::CutTombstonesForgotten) {
             self.view.put(keys::due_tombstone(stamp, object_row), Vec::new());

@@ -1,9 +1,10 @@
-//! The steps of a rename that moves no bytes (`moves`). The partition of the old key lends the object's chunks. The
-//! partition of the new key takes them, and the loan then ends with the removal of the old name.
+//! Applies the steps of a rename that moves no bytes. The module `crate::moves` describes the protocol. The partition
+//! of the old key lends the object's chunks. The partition of the new key takes them, and the loan then ends with the
+//! removal of the old name.
 //!
 //! Invariants: the partition that takes the chunks decides the outcome, exactly once. The old name is removed by a
-//! tombstone that is stamped directly above the moved version, so that every other write of that key wins against it,
-//! in each datacenter.
+//! tombstone that is stamped directly above the moved version, so that every later write of that key wins against the
+//! tombstone, in each datacenter.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Stamp, Timestamp};
@@ -137,7 +138,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::LoanEnded)
     }
 
-    /// Neither a write freeze nor a home blocks this removal: it was decided earlier, and adds nothing to the bucket.
+    /// Removes the old name of a renamed object. This is allowed even if the bucket is frozen or its home is another
+    /// datacenter, because the rename is already decided and the removal adds nothing to the bucket.
     pub(super) fn remove_old_name(
         &mut self,
         stamp: Stamp,
@@ -204,12 +206,13 @@ impl<P: Plant> Apply<'_, '_, P> {
     /// number.
     ///
     /// The marks protect moved chunks from a search for unused needles. A search that began before a move has either
-    /// seen the chunks under the old key, or finds the mark. The search stops when the horizon has passed its start
-    /// time.
+    /// seen the chunks under the old key, or finds the mark. A search stops when the horizon has passed its start time,
+    /// so no search needs a mark that is older than the horizon.
     ///
-    /// Another datacenter may have replaced the old version after its removal here. That version may then be in the
-    /// reclaim queue under a later stamp. All such writes have arrived when a mark is first due. So the mark is kept
-    /// once more, until the rows queued by then are reclaimed.
+    /// Another datacenter may have overwritten the old version before it learned of the rename. When that write
+    /// arrives, the old version may be in the reclaim queue under a stamp later than the mark's. All such writes have
+    /// arrived by the time the mark first becomes due. So if the queue is not empty at that time, the mark is renewed
+    /// once. It then stays until the rows that are in the queue now have been reclaimed.
     pub(super) fn forget_moves(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let OldMoves { marks_end, decisions_end } = OldMoves::read(self.view, settled)?;
         let marks = queries::collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {
@@ -233,15 +236,15 @@ impl<P: Plant> Apply<'_, '_, P> {
                 continue;
             }
             self.view.delete(place);
-            // Release the old key's tombstone. Its log entry has usually done so already, but a copied row has no
-            // entry.
+            // Release the old key's tombstone. Usually it was already released through its log entry, but a tombstone
+            // that arrived in a full copy has no log entry.
             self.release_version(tombstone, object_row)?;
         }
         decisions.into_iter().for_each(|row| self.view.delete(row));
         Ok(count)
     }
 
-    /// Whether a version is lent. If so, its row in the reclaim queue waits for the decision.
+    /// Whether a version is lent. If so, its row stays in the reclaim queue until the loan has ended.
     pub(super) fn is_lent(&self, bucket: BucketId, key: &ObjectKey, version: Stamp) -> Result<bool, MachineError> {
         Ok(self.view.get(&keys::loan(bucket, key, version))?.is_some())
     }

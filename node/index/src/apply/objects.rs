@@ -1,4 +1,4 @@
-//! Puts and deletes: an object version in its row and in the log.
+//! Applies puts, deletes and changes of annotations. Each writes an object version to its row and to the log.
 //!
 //! Invariants: a condition is checked against the current object in the same apply that changes it; a mutation enters
 //! the log exactly when its row is written.
@@ -30,7 +30,7 @@ impl New {
 
 /// The state of a key before a mutation.
 pub(super) struct Before {
-    /// The null version, including tombstones: the row that a null mutation supersedes.
+    /// The row of the null version, even if it is a tombstone. A new null version supersedes this row.
     pub(super) null: Option<ObjectVersion>,
     visible: Option<Visible>,
 }
@@ -71,7 +71,7 @@ fn meets(visible: Option<&Visible>, condition: &Condition) -> bool {
     }
 }
 
-/// Whether one version meets a condition. Delete markers meet only `None`, as if there was no object.
+/// Whether one version meets a condition. A delete marker is treated as if there was no object.
 pub(super) fn row_meets(row: &ObjectVersion, condition: &Condition) -> bool {
     meets(Visible::of(row).as_ref(), condition)
 }
@@ -125,7 +125,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         let before = self.before(bucket, &key)?;
         if *condition != Condition::None && !before.is_visible() {
-            // A conditional delete without an object has nothing to do, and succeeds (S3 DeleteObject).
+            // If there is no object, a conditional delete succeeds and changes nothing (S3 DeleteObject).
             return Ok(Outcome::Deleted { stamp, existed: false, version: None, marker: false });
         }
         if !before.meets(condition) {
@@ -200,8 +200,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(outcome)
     }
 
-    /// Changes the annotations of a version. The log entry contains the whole row, so that it can be merged wherever it
-    /// arrives.
+    /// Changes the annotations of a version. The log entry contains the whole row, so that a datacenter can merge it
+    /// even if the version's write has not arrived there yet.
     pub(super) fn annotate(
         &mut self,
         stamp: Stamp,
@@ -248,7 +248,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::Annotated { version })
     }
 
-    /// The current state of `key`. A partition without versions and tombstones needs one look-up.
+    /// The current state of `key`. This takes one look-up if the partition has neither versioned buckets nor
+    /// tombstones.
     pub(super) fn before(&self, bucket: BucketId, key: &ObjectKey) -> Result<Before, MachineError> {
         let null = match self.state.tombstones {
             0 => queries::read(self.view, &keys::object_null(bucket, key))?,
@@ -276,7 +277,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.store_named(stamp, (bucket, key), new, before, Vec::new())
     }
 
-    /// Like `store`, for a renamed object with these old names.
+    /// Like `store`. If the object was renamed, `old_names` lists its earlier names; otherwise it is empty.
     pub(super) fn store_named(
         &mut self,
         stamp: Stamp,

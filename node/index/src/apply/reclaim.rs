@@ -1,5 +1,6 @@
 //! Removes reclaim queue rows whose bytes are deleted, and log entries that every member has applied. Also maintains
-//! the horizon: a time such that an older needle can be deleted if no row refers to it.
+//! the horizon. New rows may not refer to needles that are older than the horizon, so such a needle can be deleted if
+//! no row refers to it now.
 //!
 //! Invariants: nothing is removed above the committed stable times (reclaim-after-all-members, trim-the-released); a
 //! log keeps its last entry; one command removes a bounded number of entries; the horizon only rises.
@@ -18,7 +19,7 @@ use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::reclaim::{ReclaimName, Superseded};
 use crate::rows::Row;
 
-/// Most log entries that one command removes.
+/// The maximum number of log entries that one command removes.
 pub const ENTRIES_TRIMMED_MAX: usize = 4096;
 
 impl<P: Plant> Apply<'_, '_, P> {
@@ -47,14 +48,15 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     /// Whether any of these new chunks is at or below the horizon, so that its needles may have been deleted
-    /// (horizon-before-sweep). One stamp per run is enough, because no run crosses a horizon.
+    /// (horizon-before-sweep). It is enough to check one stamp for each run of chunks, because all needles of a run are
+    /// on the same side of every horizon.
     pub(super) fn is_behind_horizon(&self, chunks: &[ChunkRef]) -> bool {
         let has_horizon = self.horizon > Timestamp::ZERO && !self.plant.has(Planted::HorizonIgnored);
         has_horizon && chunks.iter().any(|chunk| chunk.stamp <= self.horizon)
     }
 
-    /// Removes the released entries of a log up to `through`, except the last one. Returns true if more entries are
-    /// due.
+    /// Removes the released entries of a log up to `through`, but never the newest entry of the log. Returns true if
+    /// more entries remain to be removed.
     pub(super) fn trim_log(&mut self, origin: DatacenterId, through: OriginCursor) -> Result<bool, MachineError> {
         let released = queries::stable_row(self.view)?.released.get(origin);
         let last = if origin == self.datacenter() {

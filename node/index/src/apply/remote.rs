@@ -1,10 +1,13 @@
-//! Batches of another datacenter's log: applied exactly once, in order, completely or not at all. A batch can also
-//! belong to this datacenter's own log. It then contains entries that were lost here and are fetched back from another
-//! datacenter.
+//! Applies batches of another datacenter's log. Each batch is applied exactly once, in order, and completely or not at
+//! all. A batch can also belong to this datacenter's own log. It then contains entries that were lost here and are
+//! fetched back from another datacenter.
 //!
-//! A remote mutation is not checked against conditions, write freezes or the catalog, because it has already happened
-//! (entry-never-skipped). Invariants: the cursor, the kept entries and the merged rows are in one write set; a batch
-//! that does not follow the cursor changes nothing, and neither does a batch with an entry that cannot be applied.
+//! A remote mutation is not checked against conditions, write freezes or the catalog, because its own datacenter has
+//! already committed it (entry-never-skipped).
+//!
+//! Invariants:
+//! - The cursor, the stored log entries and the merged rows are written in one write set.
+//! - A batch changes nothing if it does not begin at the cursor, or if one of its entries cannot be applied.
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, CheckedBatch, Cursor, LogEntry, LogHead, OriginCursor, check_batch};
@@ -25,7 +28,7 @@ use crate::rows::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn remote(&mut self, batch: &Batch) -> Result<RemoteOutcome, MachineError> {
         let origin = batch.after.origin;
-        // The local log has no stored cursor. A batch of it must follow the log's head instead.
+        // The local log has no stored cursor. A batch of the local log must begin at the log's head instead.
         let is_own = origin == self.datacenter();
         let cursor = if is_own { self.head()? } else { queries::cursor(self.view, origin)? };
         let CheckedBatch { entries, cursor: reached } = match check_batch(&cursor, batch) {
@@ -72,9 +75,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Cursor { position, applied_through: closed })
     }
 
-    /// Restores an entry of the local log from another datacenter, because the last surviving replica here never
-    /// received it (`explicit-restart`). If the entry completed an upload, the parts that are still here now belong to
-    /// the object.
+    /// Restores an entry of the local log from another datacenter. This is needed when a raft group was restarted from
+    /// its last surviving replica, and that replica never received the entry (`explicit-restart`). If the entry
+    /// completed an upload, the upload is ended here too, because its parts now belong to the object.
     fn take_back(&mut self, entry: &LogEntry, hash: EntryHash, mutation: &Mutation) -> Result<(), MachineError> {
         if let Mutation::Object { bucket, key, kind: VersionKind::Object(body), .. } = mutation {
             self.end_completed_uploads(entry.stamp, *bucket, key, body)?;
@@ -156,7 +159,7 @@ impl<P: Plant> Apply<'_, '_, P> {
 
     fn merge_mutation(&mut self, entry: LogEntry, mutation: Mutation) -> Result<(), MachineError> {
         let (stamp, origin) = (entry.stamp, entry.cursor());
-        // stamps-only-rise: a later local write must be above everything that can be read here.
+        // stamps-only-rise: a later local write must get a greater stamp than every row that can be read here.
         if !self.plant.has(Planted::RemoteStampNotMerged) {
             self.state.greatest = self.state.greatest.max(stamp.timestamp);
         }
@@ -166,8 +169,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         match mutation {
             Mutation::Annotated { bucket, key, row } => {
                 let existing = queries::version_row(self.view, bucket, &key, row.version)?;
-                // Every datacenter has applied the write. If no row exists, the version was deleted and its tombstone
-                // released.
+                // If the settled time has passed the version's stamp, every datacenter has applied its write. A missing
+                // row then means that the version was deleted and its tombstone released, so do not restore it.
                 if existing.is_none() && row.stamp.timestamp <= queries::stable(self.view)?.settled {
                     return Ok(());
                 }

@@ -1,10 +1,10 @@
-//! Releases data that is not needed once every member has it (reclaim-after-all-members, concurrency-without-clocks):
-//! tombstones, and the cursors that rows keep to detect concurrency.
+//! Deletes (releases) data that is no longer needed once every member has applied a write (reclaim-after-all-members,
+//! concurrency-without-clocks). This data is tombstones, and the cursors that rows keep to detect concurrent writes.
 //!
-//! The logs determine which rows are due. Their entries are in stamp order, so one pass over each origin's log finds
-//! every row once, and writes need no extra bookkeeping. Superseded rows need no pass: they are sorted by stamp, and
-//! `queries::reclaimable` reads them up to the stable-data time. This module removes no bytes and no log entries:
-//! `reclaim` does.
+//! The logs determine which rows are due for release. Log entries are in stamp order, so one pass over each origin's
+//! log finds every row once, and writes need no extra bookkeeping. Superseded rows need no pass: they are sorted by
+//! stamp, and `queries::reclaimable` reads them up to the stable-data time. This module removes no bytes and no log
+//! entries: `reclaim` does.
 //!
 //! Invariants: nothing is released above the committed stable times; a row that was changed again is released only by
 //! the entry of its latest change; one command releases a bounded number of rows.
@@ -22,10 +22,10 @@ use crate::machine::MachineError;
 use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::{Row, StableRow, VersionKind, VersionMode};
 
-/// Most log entries that one command processes.
+/// The maximum number of log entries that one command processes.
 pub const RELEASES_IN_COMMAND_MAX: usize = 512;
 
-/// An entry whose row is due.
+/// A log entry whose row can now be released.
 struct Due {
     entry: meridian_replicator::OriginCursor,
     stamp: Stamp,
@@ -44,7 +44,8 @@ enum Target {
         key: ObjectKey,
         version: Stamp,
     },
-    /// The tombstone of a key whose only version was lost; it has the stamp of the lost write.
+    /// A tombstone that is older than its log entry, because it has the timestamp of the version that it removes.
+    /// Examples are the tombstones of a lost version and of the old name of a renamed object.
     Lost {
         bucket: BucketId,
         key: ObjectKey,
@@ -55,7 +56,8 @@ enum Target {
 }
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Adopts the stable times and releases the rows that they have passed. Returns true if more is due.
+    /// Records the stable times and releases the rows that are stamped up to them. Returns true if more rows may be
+    /// due.
     ///
     /// A partition releases nothing while it merges copied rows. A copied row may be older than a local tombstone, and
     /// without that tombstone the deleted key would reappear (absence-is-merged).
@@ -164,7 +166,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 }
 
-/// The row of the version that an entry removed, if it removed one.
+/// The key of the row in which an entry may have written a tombstone. The caller must check whether the row has one.
 pub(super) fn removed_row(entry: &LogEntry) -> Option<Vec<u8>> {
     match target(entry) {
         Target::Null { bucket, key } => Some(keys::object_null(bucket, &key)),

@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //! - The losing row is kept whole in the reclaim queue, under the stamp that superseded it (reclaim-after-all-members).
-//!   This holds even if it lost on arrival, because the key falls back to it if the winner's bytes are lost with their
-//!   datacenter.
+//!   This holds even if the row was never current here, because a newer one arrived first. The reason is that the key
+//!   falls back to it if the winner's bytes are lost with their datacenter.
 //! - Each loser of concurrent writes is recorded as a conflict (concurrency-without-clocks).
-//! - A part moves from its upload either to the queue or to an object, never to both.
+//! - A part of a multipart upload moves either to the queue or to an object, never to both.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp, UploadId};
 
@@ -67,15 +67,16 @@ impl<P: Plant> Apply<'_, '_, P> {
             let row = ConflictRow::Object { bucket, key: key.clone(), winner, loser, lost };
             self.record_conflict(bucket, key.as_str(), &row)?;
         }
-        // An imported row can lose to an older write (import-yields). The queue is read up to the stable time, which
-        // may have passed that write already. So the loser is queued under the greater of the two stamps.
+        // The loser is queued under the greater of the two stamps. Usually that is the winner's, but an imported row
+        // can lose to an older write (import-yields). The stable time may already have passed that write. Under that
+        // write's stamp, the loser could then be reclaimed at once.
         let superseding = winner.stamp.max(loser.stamp);
         self.queue_version(superseding, &winner.kind, bucket, key, loser);
         Ok(())
     }
 
-    /// Writes a version to its row. A tombstone is stored outside the range that listings scan, once the partition has
-    /// enabled that.
+    /// Writes a version to its row. After `Command::SeparateTombstones`, a tombstone is stored outside the key range
+    /// that listings scan.
     pub(super) fn write_version(
         &mut self,
         row: Vec<u8>,
@@ -99,8 +100,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// Records that the bucket has a version with an id of its own. `has_name`: clients address the version by the id
-    /// that it had at its source.
+    /// Records that the bucket has a version with an id of its own. `has_name` is true if the version was imported, and
+    /// clients address the version by the id that it had at its source.
     fn mark_versioned(&mut self, bucket: BucketId, has_name: bool) -> Result<(), MachineError> {
         let marker = keys::versions_marker(bucket);
         let known = self.view.get(&marker)?;
@@ -123,9 +124,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             // A tombstone that loses to another one is not queued: it has no bytes, and no fall-back needs it.
             return;
         }
-        // If a request was applied twice (retry-under-request-id), both versions have the same chunks, which must stay
-        // while the winner lives. So the loser is queued without its chunks. It is still queued, because a fall-back
-        // finds earlier versions through it.
+        // If a request was applied twice (retry-under-request-id), both versions have the same chunks, which must not
+        // be deleted while the winner exists. So the loser is queued without its chunks. It is still queued, because a
+        // fall-back finds earlier versions through it.
         if let (VersionKind::Object(winner), VersionKind::Object(body)) = (winner, &mut loser.kind)
             && winner.chunks == body.chunks
         {
@@ -148,7 +149,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(row, ReclaimRow::Part { upload, number, part }.to_record());
     }
 
-    /// Records a conflict, and drops the oldest ones above `CONFLICTS_KEPT_MAX`. `key` is empty for a bucket's own row.
+    /// Records a conflict, and drops the oldest conflicts if there are more than `CONFLICTS_KEPT_MAX`. `key` is the
+    /// object's key or the name of a bucket setting. It is empty for a conflict of a whole bucket row.
     pub(super) fn record_conflict(
         &mut self,
         bucket: BucketId,

@@ -1,4 +1,4 @@
-//! Tests of `apply`, command by command; `convergence_tests` covers several datacenters.
+//! Tests of `apply`, command by command. Tests with several datacenters are also in `convergence_tests`.
 
 mod adopt;
 mod catalog;

@@ -1,8 +1,11 @@
-//! Multipart uploads: their rows exist in this datacenter only, until a Complete turns them into an object
+//! Applies the steps of multipart uploads. The rows of an upload exist only in this datacenter. A
+//! CompleteMultipartUpload request (Complete) turns them into an object, which is replicated
 //! (upload-has-one-datacenter).
 //!
-//! Invariants: parts, Complete and Abort serialise on the upload's row; a part's chunks are in exactly one of the part,
-//! the object and the reclaim queue (reclaim-after-all-members).
+//! Invariants:
+//! - Part uploads, Complete and Abort all check the upload's row, and are applied one at a time.
+//! - The chunks of a part belong to exactly one row: the part, the completed object, or a row of the reclaim queue
+//!   (reclaim-after-all-members).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +24,7 @@ use crate::rows::{Checksum, ObjectBody, Part, PartSize, Row, UploadRow, VersionK
 
 const MD5_LENGTH: usize = 16;
 
-/// The request of a Complete.
+/// The arguments of a Complete request.
 pub(super) struct Choice {
     pub(super) parts: Vec<PartChoice>,
     pub(super) mode: VersionMode,
@@ -226,7 +229,8 @@ fn choose(stored: &mut BTreeMap<u16, Part>, choices: &[PartChoice]) -> Result<Ve
     Ok(choices.iter().filter_map(|choice| stored.remove_entry(&choice.number)).collect())
 }
 
-/// Builds an object from its parts: their chunks in order; its ETag is the MD5 of their MD5s, with their count.
+/// Builds an object from its parts, with their chunks in order. The ETag is the MD5 of the parts' MD5s, followed by a
+/// hyphen and the number of parts.
 fn assemble(parts: Vec<(u16, Part)>, attributes: Attributes, checksums: Vec<Checksum>) -> Result<ObjectBody, Outcome> {
     let mut hasher = Md5::new();
     let algorithm = checksums.first().map(|checksum| checksum.algorithm);

@@ -15,20 +15,21 @@ use crate::queries;
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind};
 use crate::usage::{Counted, Stored, Usage, bucket_usage, count_rows, counted_below};
 
-/// The most rows that one command counts. That takes a few milliseconds, during which the partition applies nothing
-/// else.
+/// The maximum number of rows that one command counts. That takes a few milliseconds, during which the partition
+/// applies nothing else.
 pub const ROWS_COUNTED_MAX: u32 = 1024;
 
 /// The counts that a command has read or changed.
 #[derive(Default)]
 pub(super) struct UsageChanges {
-    /// Rows below this key are counted; `None` until it is read.
+    /// The usage includes only the rows below this row key. `None` until the key has been read from the store.
     below: Option<Vec<u8>>,
     buckets: BTreeMap<BucketId, Usage>,
 }
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Counts more of the rows that an earlier release has written. Returns true if more are left.
+    /// Continues the initial count, which adds up the rows that were written before the partition kept usage counts.
+    /// Returns true if more rows are left.
     pub(super) fn count_usage(&mut self, rows_max: u32) -> Result<bool, MachineError> {
         let start = counted_below(self.view)?.max(keys::OBJECTS.to_vec());
         let rows_max = rows_max.clamp(1, ROWS_COUNTED_MAX) as usize;
@@ -45,8 +46,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     /// The size of the current object of a key, before and after `incoming` replaces `existing` in its row. Call it
-    /// before the row is written. Other rows are read only in buckets with versions, and only once unless the newest
-    /// version is removed.
+    /// before the row is written. Other rows of the key are read only if the partition has versioned buckets. Each is
+    /// read once, with one more look-up if the newest version is removed.
     pub(super) fn current_sizes(
         &self,
         bucket: BucketId,
@@ -80,8 +81,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok((before, after))
     }
 
-    /// Records that the version in `row` was replaced, and perhaps also the current object of its key. Each is given as
-    /// its size before and after the change.
+    /// Updates the usage after the version in `row` was replaced. `version` is the size of that version before and
+    /// after the change. `current` is the size of the key's current object before and after the change.
     pub(super) fn version_replaced(
         &mut self,
         bucket: BucketId,
@@ -95,8 +96,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if replaced != version.1 && self.is_counted(row)? {
             replace(&mut self.usage_of(bucket)?.versions, replaced, version.1);
         }
-        // The initial count includes a key's current object once it has passed the key's first possible row, the null
-        // version.
+        // The initial count adds a key's current object when it passes the row key of the null version, which sorts
+        // before the key's other rows.
         if current.0 != current.1 && self.is_counted(&keys::object_null(bucket, key))? {
             replace(&mut self.usage_of(bucket)?.objects, current.0, current.1);
         }

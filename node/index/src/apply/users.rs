@@ -1,8 +1,11 @@
-//! The catalog's mutations of users and groups.
+//! Creates, changes and deletes users and groups in the catalog.
 //!
-//! Gateways decide about permissions. Invariants: names and access keys contain no NUL, because they are parts of row
-//! keys; an access key has one owner as far as this datacenter knows; every change of a row increments `USER_CHANGES`,
-//! which caches use to detect that they are outdated.
+//! Gateways check permissions.
+//!
+//! Invariants:
+//! - Names and access keys contain no NUL, because they are parts of row keys.
+//! - An access key is refused if this datacenter knows another user who has it.
+//! - Every change of a row increments `USER_CHANGES`. Caches use this counter to detect that they are outdated.
 
 use meridian_types::{Plant, Stamp};
 
@@ -80,8 +83,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             UserChange::ResealAccessKey { access_key, from, to } => match row.access_keys.get_mut(&access_key) {
                 Some(Register { value: Some(key), changed }) if key.secret_key == from => {
                     key.secret_key = to;
-                    // Resealing only re-encrypts the secret. Stamp it directly after the replaced value, so that a
-                    // concurrent real change in another datacenter is later and wins.
+                    // Resealing only re-encrypts the secret. Give it a stamp directly above that of the replaced value.
+                    // A concurrent change of the access key in another datacenter then has a later stamp, and wins.
                     *changed = Stamp::new(changed.timestamp.next(), stamp.datacenter);
                     Ok(())
                 }
@@ -133,7 +136,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             updated: stamp,
         };
         if let Some(before) = before {
-            // An earlier user had this name: the new one must not inherit its keys and policies.
+            // An earlier user had this name: the new one must not inherit its access keys, policies and groups.
             row.access_keys = cleared(before.access_keys, stamp);
             row.policies = cleared(before.policies, stamp);
             row.attached = cleared(before.attached, stamp);
@@ -155,7 +158,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(of_account || queries::group(self.view, name)?.is_some())
     }
 
-    /// Ids and e-mail addresses are unique among all users; within an account, names are unique for each kind.
+    /// Ids and e-mail addresses are unique among all users; within an account, two members of the same `MemberKind`
+    /// must have different names.
     fn check_identity(&self, name: &str, profile: &Profile) -> Refused<()> {
         for user in queries::all_members(self.view)?.iter().filter(|user| user.name != name) {
             let is_beside = user.profile.account == profile.account && user.profile.kind == profile.kind;

@@ -1,6 +1,6 @@
-//! Refuses a bucket's mutations in a partition: because of write freezes during deletions and moves
-//! (freeze-bucket-everywhere), or because the bucket's home is another datacenter (home-takes-all-writes). Both are
-//! stored in one row, which every mutation checks.
+//! Decides whether a partition refuses the mutations of a bucket. It does so while the bucket is frozen for a deletion
+//! or a move of its home (freeze-bucket-everywhere), and if the bucket's home is another datacenter
+//! (home-takes-all-writes). The freezes and the home are stored in one row, which every mutation checks.
 //!
 //! Invariants:
 //! - Each attempt to delete a bucket or move its home holds its own freeze. The bucket is frozen until all are lifted.
@@ -20,8 +20,8 @@ use crate::queries;
 use crate::rows::{BucketHome, Row, WriteFreezeAttempt, WriteFreezeRow};
 use crate::write_freeze_outcome::held_write_freezes;
 
-/// Most attempts that may hold the write freeze of one bucket at once. Finished attempts lift theirs within seconds, so
-/// a greater number means that something is wrong.
+/// The maximum number of attempts that may hold the write freeze of one bucket at once. Finished attempts lift their
+/// freezes within seconds, so a greater number means that something is wrong.
 pub const ATTEMPTS_MAX: usize = 64;
 
 impl<P: Plant> Apply<'_, '_, P> {
@@ -59,8 +59,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         })
     }
 
-    /// Merges another datacenter's write freezes and home into the local row. A freeze whose attempt has already ended
-    /// is lifted later like an abandoned one, once its coordinator has reported the outcome.
+    /// Merges another datacenter's write freezes and home into the local row. The attempt of a copied freeze may
+    /// already have ended. Such a freeze is treated like an abandoned one: it is lifted later, once the attempt's
+    /// coordinator has reported the outcome.
     pub(super) fn merge_write_freeze(&mut self, bucket: BucketId, other: &WriteFreezeRow) -> Result<(), MachineError> {
         let mut has_new = false;
         self.change_write_freezes(bucket, |row| {
@@ -136,7 +137,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(keys::OPEN_WRITE_FREEZE_COUNT.to_vec(), count.to_be_bytes().to_vec());
     }
 
-    /// Why the bucket's mutations are refused here, if they are.
+    /// The outcome with which this partition refuses the bucket's mutations, or `None` if it accepts them.
     pub(super) fn refusal(&self, bucket: BucketId) -> Result<Option<Outcome>, MachineError> {
         if self.state.write_freezes == 0 {
             return Ok(None);

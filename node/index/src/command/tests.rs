@@ -1,4 +1,4 @@
-//! The durable forms of commands, responses and mutations.
+//! Tests of the stored encodings of commands, responses and mutations.
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, Cursor, DeliveryProgress, StableTimes};
@@ -314,7 +314,8 @@ fn responses_round_trip() {
     }
 }
 
-/// Raft logs and replication logs on disk contain these bytes: a new form gets a new version.
+/// Raft logs and replication logs on disk contain these bytes, so they must not change. A changed encoding needs a new
+/// format version.
 #[test]
 fn golden_bytes() {
     let found: Vec<String> = commands().iter().map(|command| hex::encode(command.encode())).collect();

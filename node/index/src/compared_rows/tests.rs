@@ -47,7 +47,8 @@ fn what_is_on_its_way_is_no_difference() {
 fn a_settled_tombstone_counts_as_nothing_and_its_absence_is_no_evidence() {
     let settled = at([20, 20], 12);
     assert_eq!(compare((tombstone(11), &settled), (Stored::Nothing, &settled)), Verdict::Equal);
-    // The two cases look the same: a delete between 9 and 12 whose tombstone is gone, or a lost row.
+    // Either the object was deleted between times 9 and 12 and the tombstone is gone, or the row was lost. The two
+    // cases look the same.
     assert_eq!(compare((object(9, 1), &settled), (Stored::Nothing, &settled)), Verdict::Differs(None));
     // While the tombstone exists, it shows that the object was deleted.
     assert_eq!(compare((object(9, 1), &settled), (tombstone(11), &settled)), winner(tombstone(11)));

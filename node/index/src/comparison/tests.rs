@@ -183,7 +183,7 @@ proptest! {
             return Ok(());
         }
         spoil(&mut groups[0], &row, how);
-        // Each datacenter finds the same row, and the same datacenter is wrong.
+        // The comparison finds the changed row in both directions, and reports it as wrong in the first datacenter.
         let found = compare(&groups[1], &groups[0]);
         prop_assert_eq!(found.len(), 1, "{:?}", found);
         prop_assert!(found[0].row == row && found[0].is_wrong_there && !found[0].is_wrong_here, "{:?}", found);
@@ -320,7 +320,8 @@ fn rows_of_the_catalog_are_compared_by_what_replication_keeps_equal() {
     assert_eq!(here.kv.get(&row).unwrap(), there.kv.get(&row).unwrap());
 }
 
-/// Tags are set in one datacenter while another one deletes the object, and arrive after its tombstone was released.
+/// One datacenter sets tags on an object while another one deletes it. The tags arrive after the object's tombstone was
+/// released.
 #[test]
 fn late_annotations_do_not_bring_a_deleted_object_back() {
     let mut groups = groups(false);

@@ -28,7 +28,7 @@ fn any_version() -> impl Strategy<Value = ObjectVersion> {
     })
 }
 
-/// The same versions after some changes; a change is also a function of its stamp.
+/// The versions of `any_version`, with some annotations. Each annotation is also derived from its stamp.
 fn any_annotated() -> impl Strategy<Value = ObjectVersion> {
     (any_version(), proptest::collection::vec((10u64..16, 1u8..4), 0..4)).prop_map(|(mut version, changes)| {
         let VersionKind::Object(body) = &mut version.kind else { return version };
@@ -163,7 +163,7 @@ proptest! {
         prop_assert_eq!(&left, &right);
         prop_assert_eq!(join(Some(a.clone()), a.clone()), a.clone());
         prop_assert_eq!(join(Some(ab.clone()), a), ab);
-        // An imported row yields to all others.
+        // An imported row loses against every row that is not imported, regardless of stamps.
         let rank = |version: &ObjectVersion| (!version.is_imported(), version.stamp);
         prop_assert_eq!(rank(&left), rank(&b).max(rank(&c)).max(rank(&ba)));
     }

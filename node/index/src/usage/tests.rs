@@ -1,5 +1,5 @@
-//! Random writes, deletes and uploads in several datacenters, while the rows are counted in small steps. After each
-//! step the counts equal the rows, and at the end they equal what a client can list.
+//! Runs random writes, deletes and uploads in several datacenters, while the rows are counted in small steps. After
+//! each step the counts must match the rows, and at the end they must match what a client can list.
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 

@@ -105,7 +105,7 @@ async fn requests_with_a_refused_stamp_are_stamped_again() {
     let fixture = Fixture::new().await;
     fixture.serving().await;
     fixture.put("before").await.unwrap();
-    // Another leader has closed the partition above the last timestamp of this node's clock.
+    // Simulate another leader that has closed the partition at a timestamp ahead of this node's clock.
     let above = fixture.clock.last().plus_ms(150);
     let closed = fixture.group.propose(Command::Close(above).encode()).await.unwrap();
     assert_eq!(Response::decode(&closed).unwrap(), Response::Closed(above));

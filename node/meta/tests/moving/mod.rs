@@ -73,7 +73,7 @@ impl Node {
     }
 }
 
-/// Retries as a gateway does: after an unknown outcome only under the same request id.
+/// Retries as a gateway does: every attempt uses the same request id, because an earlier one may have been committed.
 async fn put_until_stored(meta: &Meta, partition: PartitionId, key: &str) {
     let request: RequestId = entropy::request_id();
     let stored = async {
@@ -101,7 +101,7 @@ async fn is_readable(meta: &Meta, partition: PartitionId, key: &str) -> bool {
     timeout(TIMEOUT, read).await.expect("the read timed out").unwrap().is_some()
 }
 
-/// Puts keys through one node and reads each through another one, until it is stopped.
+/// Puts keys through one node and reads each through another one, until `is_stopped` is set.
 async fn write(metas: Vec<Meta>, writer: usize, is_stopped: Arc<AtomicBool>) -> Vec<(PartitionId, String)> {
     let mut stored = Vec::new();
     while !is_stopped.load(Ordering::Relaxed) {
@@ -174,7 +174,7 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
     }
 }
 
-/// The node never gets the new plan, so its replica stays although its group has removed it.
+/// One node never gets the new plan, so it keeps its replica although the group has removed the node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
     let (directory, addresses) = (tempfile::tempdir().unwrap(), Arc::new(Addresses::default()));

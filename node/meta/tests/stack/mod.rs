@@ -48,12 +48,12 @@ impl Stack {
         Self::start_at(directory, SystemClock::new(), change).await
     }
 
-    /// Returns once every partition serves.
+    /// Starts the stack with the wall clock `wall`, and returns once this node serves as leader of every partition.
     pub async fn start_at(directory: &Path, wall: SystemClock, change: impl FnOnce(&mut MetaConfig)) -> Self {
         Self::start_syncing(directory, wall, change, None).await
     }
 
-    /// `start_at` with a hook into each sync of the store.
+    /// Like `start_at`, but calls `hook` at each sync of the store.
     pub async fn start_syncing(
         directory: &Path,
         wall: SystemClock,
@@ -103,7 +103,7 @@ impl Stack {
         stamp_of(self.put(key).await.unwrap())
     }
 
-    /// The partition's own log.
+    /// The replication log that this datacenter has written in `PARTITION`.
     pub fn log(&self) -> Vec<LogEntry> {
         let view = self.meta.local_view(PARTITION).unwrap();
         let entries =

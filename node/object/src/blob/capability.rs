@@ -1,4 +1,5 @@
-//! Cookies, which identify the fids that this cluster assigned, and tokens, which allow writing them.
+//! Creates and checks cookies and tokens. A cookie proves that this cluster assigned a fid. A token allows its holder
+//! to write that fid.
 //!
 //! ```text
 //! cookie = first 4 bytes of MAC("cookie", volume, first key, keys in the row)      the same for all fids of a row
@@ -7,15 +8,16 @@
 //!
 //! Needle keys are assigned in rows. Here, a row is a range of consecutive keys whose length is a power of two. A
 //! client requests `count` fids and gets the first. The others are `FID_1`, `FID_2` and so on, with the same cookie.
-//! Both MACs are HMAC-SHA256 under separate keys, derived from the cluster key.
+//! Both MACs are HMAC-SHA256 under separate secret keys, which are derived from the cluster key.
 //!
 //! New cookies use the current version of the cluster key. Clients store fids for ever, so cookies of older versions
 //! stay valid, even after the version is retired. A token is valid for some minutes, even if its key version is
-//! replaced meanwhile. Neither a cookie nor a token names its key version. So a node that may be missing a version
-//! reports `Unavailable` instead of rejecting an unknown fid.
+//! replaced meanwhile. Neither a cookie nor a token names its key version. A node that may be missing a key version
+//! therefore can't distinguish a forged fid from one of that version. It reports `Unavailable` instead of rejecting the
+//! fid.
 //!
-//! Invariants: without the key, a valid cookie can only be guessed, whether for reading or for writing. A fid beyond
-//! the end of its row is invalid. MACs are compared in constant time.
+//! Invariants: reading and writing both need a valid cookie, and the cookie can't be computed without the cluster key.
+//! A fid beyond the end of its row is invalid. MACs are compared in constant time.
 
 use std::sync::Arc;
 
@@ -28,23 +30,23 @@ use subtle::ConstantTimeEq;
 use super::BlobError;
 use crate::Objects;
 
-/// Most fids of one assignment.
+/// The maximum number of fids in one assignment.
 pub const COUNT_MAX: u64 = 1 << ROW_BITS_MAX;
 const ROW_BITS_MAX: u32 = 15;
 /// How long a token is valid.
 pub const TOKEN_LIFETIME_MS: u64 = 10 * 60 * 1000;
 const _: () = assert!(COUNT_MAX <= meridian_control::KEYS_IN_ROW_MAX);
 
-/// A fid as a URL names it: the first one of a row, and the offset from it.
+/// A fid in the form that URLs use, `FID` or `FID_N`: the first fid of a row, and an offset from that fid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlobAddress {
     pub first: Fid,
-    /// The number after the underscore, 0 without one.
+    /// The offset: N in `FID_N`, or 0 if there is no suffix.
     pub delta: u32,
 }
 
 impl BlobAddress {
-    /// The fid of the needle itself.
+    /// The fid of the addressed needle: `first`, with `delta` added to its needle key. `None` on overflow.
     pub fn fid(&self) -> Option<Fid> {
         let key = self.first.key.0.checked_add(u64::from(self.delta))?;
         Some(Fid { key: NeedleKey(key), ..self.first })
@@ -68,7 +70,7 @@ fn row_bits(count: u64) -> u32 {
 /// Creates and checks cookies and tokens.
 pub(crate) struct Capabilities {
     keys: ClusterKeys,
-    /// The change count of `keys`, and the keys that were derived at that count.
+    /// A cache of the derived keys, with the value of `keys.changes()` at which they were derived.
     derived: RwLock<(u64, Arc<Derived>)>,
 }
 
@@ -111,7 +113,8 @@ impl Capabilities {
         self.derived().versions[0].token(first, expires_s)
     }
 
-    /// Whether the address was assigned: its cookie is the MAC of a row that is long enough.
+    /// Whether the address was assigned: its cookie must be the MAC of a row that starts at `address.first` and is long
+    /// enough to include the offset.
     fn is_ours(&self, address: BlobAddress) -> bool {
         let Fid { volume, key: first, cookie: claimed } = address.first;
         let (shortest, derived) = (row_bits(u64::from(address.delta) + 1), self.derived());
@@ -163,12 +166,13 @@ impl VersionKeys {
 }
 
 impl Objects {
-    /// Assigns `count` fids in one writable volume of this node. If the blobs have a time to live, the volume is one
-    /// that is dropped as a whole.
+    /// Assigns `count` fids in one writable volume of this node. If `ttl_ms` is given and at most `TTL_MS_MAX`, and
+    /// expiring volumes are available, the fids are in such a volume. An expiring volume is dropped as a whole after
+    /// its blobs have expired.
     ///
     /// # Errors
-    /// `InvalidArgument` for no fids or more than `COUNT_MAX`; `Impossible` names what is missing for the code;
-    /// `Unavailable`.
+    /// `InvalidArgument` if `count` is 0 or above `COUNT_MAX`; `Impossible` if the existing machines can't satisfy the
+    /// replica code; `Unavailable`.
     pub async fn assign_blobs(
         &self,
         count: u64,
@@ -220,7 +224,7 @@ impl Objects {
         }
     }
 
-    /// The default code of this cluster, and the name of this datacenter.
+    /// The default replica code of this cluster, and the name of this datacenter.
     pub fn placement_defaults(&self) -> (ReplicaCode, &DatacenterName) {
         (self.inner.config.default_code, &self.inner.config.region)
     }
@@ -252,8 +256,8 @@ mod tests {
         BlobAddress { first, delta }
     }
 
-    /// Clients store fids, so these must never change. Computed independently with HMAC-SHA256, under the keys that
-    /// `meridian_sigv4::seal` describes.
+    /// Clients store fids, so these values must never change. They were computed independently with HMAC-SHA256, under
+    /// the keys that `meridian_sigv4::seal` describes.
     #[test]
     fn golden_cookie_and_token() {
         assert_eq!(row(1).cookie, Cookie(0x6aab_bea3));

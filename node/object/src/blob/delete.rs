@@ -1,5 +1,5 @@
 //! Deletes a blob durably in the datacenter that owns its volume. The other datacenters fetch the deletes of the
-//! volumes that they mirror, within about a second or as soon as they are connected again.
+//! volumes that they mirror within about a second. A disconnected datacenter fetches them when it reconnects.
 //!
 //! Invariant: success means that every replica in the owning datacenter has the blob in its delete journal.
 

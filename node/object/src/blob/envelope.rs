@@ -13,8 +13,8 @@
 //!   32  name, then type, both UTF-8
 //! ```
 //!
-//! The head is first, so that one read of a small blob returns all of it. It needs no checksum of its own: it is part
-//! of the needle's data, and so covered by the needle's checksum.
+//! The head comes first, so that a single read returns both the head and the data of a small blob. The head needs no
+//! checksum of its own: it is part of the needle's data, and so covered by the needle's checksum.
 //!
 //! Invariants: `decode` accepts exactly what `encode` produces; data that does not begin with a head is not a blob.
 
@@ -23,7 +23,7 @@ use super::BLOB_WORD_LENGTH_MAX;
 const MAGIC: [u8; 2] = *b"Mb";
 const VERSION: u8 = 1;
 const FIXED_SIZE: usize = 32;
-/// Bytes of a needle's data that show whether it is a blob.
+/// The number of bytes at the start of a needle's data that are needed to recognise a blob.
 pub const BLOB_START_SIZE: usize = FIXED_SIZE;
 /// Largest head, in bytes.
 pub(super) const HEAD_SIZE_MAX: usize = FIXED_SIZE + 2 * BLOB_WORD_LENGTH_MAX;

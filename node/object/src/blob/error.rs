@@ -33,10 +33,10 @@ pub enum BlobError {
     /// The existing machines can't satisfy the replica code. The text names what is missing (code-fits-machines).
     #[error("{0}")]
     Impossible(String),
-    /// Above a limit of this node: slow down and retry (503).
+    /// A limit of this node is exceeded. The client should slow down and retry (503).
     #[error("over a limit: {0}")]
     Busy(&'static str),
-    /// Not possible now (503); a write may have happened or not, and may be repeated.
+    /// The operation is not possible now (503). A write may or may not have taken effect, and is safe to repeat.
     #[error("unavailable: {0}")]
     Unavailable(String),
 }

@@ -1,4 +1,5 @@
-//! Reads a blob: one read for its head and first bytes, from this node if possible, and a stream for the rest.
+//! Reads a blob. The first read returns its header (the "head") and the start of its data, from this node if possible.
+//! The rest is streamed.
 //!
 //! Invariants: all data is verified. If a fid belongs to another datacenter, that datacenter is queried before the blob
 //! is reported as not found. An expired blob is reported as not found. The bytes of the first read count towards the
@@ -107,7 +108,8 @@ impl OpenBlob {
         self.fid
     }
 
-    /// The range of bytes that a request selects; all of them without a range.
+    /// Checks the preconditions, and returns the byte range that the request selects. Without `range`, this is the
+    /// whole blob.
     ///
     /// # Errors
     /// `NotModified`, `PreconditionFailed`, `InvalidRange`.
@@ -123,7 +125,8 @@ impl OpenBlob {
     /// Reads `range`, which must be within the blob's data.
     ///
     /// # Errors
-    /// As `open_blob`, for the first piece. The stream reports failures of later pieces.
+    /// The errors of `open_blob`, if the first piece can't be read. Failures of later pieces are reported by the
+    /// stream.
     pub async fn body(self, range: Range<u64>) -> Result<BlobBody, BlobError> {
         let Self { objects, fid, head_size, needle_size, permit, first, .. } = self;
         if range.end <= first.len() as u64 {

@@ -1,4 +1,5 @@
-//! Locations of volumes, for clients: the nodes that have a volume, and how much it contains on this node.
+//! Reports the locations of volumes to clients: which nodes store a volume, and how much data this node's copy
+//! contains.
 
 use meridian_control::VolumeState;
 use meridian_types::{NodeId, ReplicaCode, VolumeId};
@@ -22,7 +23,7 @@ pub struct BlobNode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeLocations {
     pub volume: VolumeId,
-    /// None for a mirror: only its owner knows the code.
+    /// `None` for a mirror: only the datacenter that owns the volume knows its replica code.
     pub code: Option<ReplicaCode>,
     pub writable: bool,
     pub mirror: bool,
@@ -66,7 +67,7 @@ impl Objects {
             let (code, writable) = (Some(record.code), record.state == VolumeState::Open);
             VolumeLocations { volume: record.id, code, writable, mirror: false, nodes, file_bytes, needles, bytes }
         });
-        // A datacenter with one node does not assign its mirrors, because all of them are on that node.
+        // A datacenter with one node does not record which node stores each mirror, so add the mirrors on this node.
         let here = replicas.states().into_iter().filter(|state| state.mirror).map(|state| state.header.volume);
         let mut mirrors = control.mirrors();
         for volume in here {
@@ -84,8 +85,8 @@ impl Objects {
     /// node is returned, because it can read the blobs from there.
     ///
     /// # Errors
-    /// `NotFound` if this datacenter should have the volume and does not, or if the volume's datacenter is not in the
-    /// cluster.
+    /// `NotFound` if the volume id belongs to this datacenter but no such volume exists, or if the id belongs to a
+    /// datacenter that is not in the cluster.
     pub fn volume_nodes(&self, volume: VolumeId) -> Result<Vec<NodeId>, BlobError> {
         let control = &self.inner.control;
         if let Some(record) = control.volume(volume) {
@@ -102,7 +103,7 @@ impl Objects {
     /// number of such open volumes.
     ///
     /// # Errors
-    /// `Impossible` names what is missing for the code; `Unavailable`.
+    /// `Impossible` if the existing machines can't satisfy the replica code; `Unavailable`.
     pub async fn grow_volumes(&self, code: Option<ReplicaCode>) -> Result<usize, BlobError> {
         let code = code.unwrap_or(self.inner.config.default_code);
         self.check_code(code)?;

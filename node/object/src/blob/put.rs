@@ -1,7 +1,7 @@
 //! Writes a blob: its head and its body as one needle, appended to the volume that its fid names.
 //!
-//! Invariants: nothing is appended before the whole body has arrived and its digest matches; a fid that already names
-//! other bytes is never written again, and writing the same bytes again succeeds.
+//! Invariants: nothing is appended before the whole body has arrived and its digest matches. A write to a fid that
+//! already stores different bytes fails. Repeating a write with the same bytes succeeds.
 
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ use super::{BLOB_WORD_LENGTH_MAX, BlobAddress, BlobError};
 use crate::incoming::{Gathered, Incoming};
 use crate::{ByteStream, ObjectError, Objects};
 
-/// Largest blob, in bytes: one needle without the head.
+/// The maximum size of a blob in bytes: the maximum size of a needle minus that of a head.
 pub const BLOB_SIZE_MAX: usize = NEEDLE_SIZE_MAX - HEAD_SIZE_MAX;
-/// The longest that the append may take, including a stalled disk.
+/// The timeout of the append. It also limits the wait for a stalled disk.
 const APPEND_WAIT: Duration = Duration::from_secs(30);
 /// Up to this size, hashing costs less than passing the data to another thread.
 const DIGEST_INLINE_SIZE_MAX: usize = 64 << 10;
@@ -29,10 +29,10 @@ const DIGEST_INLINE_SIZE_MAX: usize = 64 << 10;
 /// A blob to be written.
 pub struct PutBlob {
     pub address: BlobAddress,
-    /// At most `BLOB_WORD_LENGTH_MAX` bytes each; empty for none.
+    /// `name` and `content_type` have at most `BLOB_WORD_LENGTH_MAX` bytes each. They are empty if not given.
     pub name: String,
     pub content_type: String,
-    /// The current time if absent.
+    /// The modification time. The default is the current time.
     pub modified_unix_ms: Option<u64>,
     /// The blob's time to live. If absent, the time to live that its fid was assigned with applies.
     pub ttl_ms: Option<u64>,
@@ -55,7 +55,7 @@ pub struct BlobOutcome {
 }
 
 impl Objects {
-    /// Stores a blob; on return it is durable on every copy that the volume's code requires in this datacenter.
+    /// Stores a blob; on return it is durable on every copy that the volume's replica code requires in this datacenter.
     ///
     /// # Errors
     /// See `BlobError`. After `Unavailable` the same write may be repeated.
@@ -94,7 +94,8 @@ impl Objects {
         let outcome = BlobOutcome { size: (bytes.len() - head_size) as u64, etag: etag(checksum) };
         let appended = self.append(fid, bytes, permit, outcome).await;
         if head.expires_unix_ms > 0 && self.inner.control.volume_expiry(fid.volume).is_none() {
-            // Trigger the search for unused needles in this volume, which deletes the blob after it expires.
+            // The blob expires but its volume does not. Mark the volume for the search for unused needles, which
+            // deletes the blob after it expires.
             self.inner.replicas.write_is_unknown(fid.volume);
         }
         appended
@@ -143,8 +144,8 @@ impl Objects {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "it takes too long".to_owned(),
         };
-        // The append may have failed because the needle exists. The same content means a repeated write, which
-        // succeeds. Other content means that the fid was used twice.
+        // The append may have failed because the needle exists. If the needle has the same content, this is a repeated
+        // write, which succeeds. If its content differs, the fid was used twice.
         match self.open_needle(fid).await {
             Ok(known) if (known.info.size, &known.info.etag) == (outcome.size, &outcome.etag) => Ok(outcome),
             Ok(_) => Err(BlobError::Exists),
@@ -155,7 +156,7 @@ impl Objects {
         }
     }
 
-    /// Reads the body into a buffer after its head.
+    /// Returns a buffer that contains the encoded head followed by the whole body.
     async fn gather(
         &self,
         head: &Head,

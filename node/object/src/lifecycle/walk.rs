@@ -1,5 +1,5 @@
 //! Evaluates lifecycle rules over the versions of keys in the order of a listing: by key, and within a key the newest
-//! first. It decides about each version once it knows its neighbours, also across pages.
+//! first. The walk decides about a version once it has seen the adjacent versions, even if those are on another page.
 //!
 //! Invariants: the result depends only on the versions and the clock passed in. A delete marker without older versions
 //! is removed only when every datacenter has all earlier writes. Otherwise an older version that is still in transit
@@ -15,7 +15,7 @@ use super::{LifecycleRule, at, due_unix_ms};
 pub(crate) struct Clock {
     pub now_unix_ms: u64,
     pub day_ms: u64,
-    /// How long another datacenter's version must be overdue.
+    /// How long a version that another datacenter wrote must be overdue before this datacenter removes it.
     pub grace_ms: u64,
     pub own: DatacenterId,
     /// All datacenters have every write stamped at or below this time.
@@ -35,13 +35,13 @@ impl Clock {
 pub(crate) struct Seen {
     pub key: String,
     pub stamp: Stamp,
-    /// When it was last modified: its age counts from here.
+    /// When the version was last modified. Its age is counted from this time.
     pub modified_ms: u64,
     pub version: VersionId,
     pub is_latest: bool,
     /// Size in bytes and tags; `None` for a delete marker.
     pub object: Option<(u64, Vec<(String, String)>)>,
-    /// When it expires by its own time to live.
+    /// When the version expires, if it was written with a time to live.
     pub expires_unix_ms: Option<u64>,
 }
 
@@ -62,7 +62,8 @@ pub(crate) struct KeyWalk {
     newer_unix_ms: Option<u64>,
     /// The number of noncurrent versions of the key so far.
     noncurrent: u32,
-    /// The current version is a delete marker, to be removed if no older version follows.
+    /// The pending removal of the current version, if that is a delete marker. The removal takes place only if no older
+    /// version of the key follows.
     lone: Option<Action>,
 }
 
@@ -73,7 +74,7 @@ impl KeyWalk {
             self.end(actions);
             *self = Self { key: seen.key.clone(), ..Self::default() };
         }
-        // If the previous version was a delete marker of this key, this older version means that it must stay.
+        // If the previous version was a delete marker of this key, that marker hides this older version and must stay.
         self.lone = None;
         let newer_unix_ms = self.newer_unix_ms.replace(seen.modified_ms);
         match (seen.is_latest, newer_unix_ms) {
@@ -86,7 +87,8 @@ impl KeyWalk {
                     actions.push(Action::Remove { key, version, stamp });
                 }
             }
-            // The walk began within a key, so it is unknown since when this version is noncurrent.
+            // The walk began in the middle of this key's versions, so the time at which this version became noncurrent
+            // is unknown.
             (false, None) => self.noncurrent = self.noncurrent.saturating_add(1),
         }
     }

@@ -1,10 +1,10 @@
-//! The background task that applies lifecycle rules in this datacenter: it reads the rows of each bucket with rules, in
-//! pages, for each partition that this node leads.
+//! The background task that applies lifecycle rules in this datacenter. In each partition that this node leads, it
+//! reads the rows of every bucket with rules, page by page.
 //!
-//! Each decision becomes an ordinary mutation, conditional on the version that was read. It fails after a newer write,
-//! a lock or the bucket's deletion, so nothing is lost. The task reads `PAGE_ROWS` rows at a time, runs at most
-//! `ACTIONS_IN_FLIGHT_MAX` mutations at a time, and pauses after each page. A round that is interrupted by a change of
-//! leader starts over at the next interval.
+//! Each decision becomes an ordinary mutation, conditional on the version that was read. The mutation fails if the key
+//! was written again, the version is locked or the bucket was deleted. So a stale decision destroys no data. The task
+//! reads `PAGE_ROWS` rows at a time, runs at most `ACTIONS_IN_FLIGHT_MAX` mutations at a time, and pauses after each
+//! page. A round that is interrupted by a change of leader starts over at the next interval.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::{ObjectError, Objects};
 
 /// The number of rows read from a partition at a time.
 const PAGE_ROWS: usize = 1000;
-/// The most mutations that wait for their partition at a time: few, so that clients have priority.
+/// The maximum number of mutations in flight. It is small, so that client requests have priority.
 const ACTIONS_IN_FLIGHT_MAX: usize = 16;
 /// The pause after each page: at most 50,000 rows per second are read.
 const PAGE_PAUSE: Duration = Duration::from_millis(20);
@@ -47,7 +47,7 @@ pub type ParseRules = Arc<dyn Fn(&str) -> Vec<LifecycleRule> + Send + Sync>;
 /// The configuration of the worker.
 #[derive(Clone)]
 pub struct LifecycleConfig {
-    /// The length of a rule's day; shorter ones are for tests.
+    /// The length of a day in lifecycle rules. Tests use shorter days.
     pub day: Duration,
     pub parse: ParseRules,
 }
@@ -75,7 +75,7 @@ pub struct LifecycleCounts {
 }
 
 impl Objects {
-    /// Runs until `stop`.
+    /// Applies the lifecycle rules periodically, until `stop` completes.
     pub async fn run_lifecycle(
         &self,
         config: LifecycleConfig,

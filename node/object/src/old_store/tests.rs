@@ -8,7 +8,8 @@ use crate::ListedObject;
 
 const WRITTEN_MS: u64 = 1_790_000_000_000;
 
-/// An object that was written here, or one that was last modified at the old store at `modified_ms`.
+/// A listing entry. With `modified_ms`, it is an object from the old store that was last modified at that time. With
+/// `None`, it is an object that was written here.
 fn entry(key: &str, modified_ms: Option<u64>) -> Box<ListedObject> {
     let stamp = Stamp::new(Timestamp::from_unix_ms(WRITTEN_MS), DatacenterId::new(1).unwrap());
     Box::new(ListedObject {

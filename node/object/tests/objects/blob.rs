@@ -1,5 +1,5 @@
-//! Blobs over real volumes: what is stored, which fids are accepted, what does not count as a blob, and the memory in
-//! use.
+//! Tests blobs on real volumes: what is stored, which fids are accepted, what does not count as a blob, and the memory
+//! in use.
 
 use std::sync::atomic::Ordering;
 
@@ -81,7 +81,7 @@ async fn only_assigned_fids_are_writable_and_only_blobs_are_readable() {
     stack.objects.put_blob(put(second, b"second")).await.unwrap();
     assert_eq!(read(&stack, second).await.unwrap(), b"second");
     assert!(matches!(read(&stack, at(first)).await, Err(BlobError::NotFound)));
-    // A fid names one content: writing the same bytes again succeeds.
+    // The content of a fid never changes. Writing the same bytes again succeeds, and writing other bytes fails.
     stack.objects.put_blob(put(second, b"second")).await.unwrap();
     assert!(matches!(stack.objects.put_blob(put(second, b"other")).await, Err(BlobError::Exists)));
     assert_eq!(read(&stack, second).await.unwrap(), b"second");

@@ -31,7 +31,8 @@ async fn buckets_are_created_once_and_belong_to_their_owner() {
     let settings = BucketSettings { code: Some("010".parse().unwrap()), ..BucketSettings::default() };
     stack.objects.update_bucket(&name, settings.clone()).await.unwrap();
     assert_eq!(stack.objects.head_bucket(&name).await.unwrap().settings, settings);
-    // A code that one node can't satisfy refuses the write: redundancy is never silently reduced.
+    // The write is refused, because a single node can't satisfy this replica code. Redundancy is never silently
+    // reduced.
     let refused = stack.put(&name, "k", b"x").await;
     let Err(ObjectError::InvalidArgument { argument: "replication", reason }) = refused else { panic!("{refused:?}") };
     assert!(reason.contains("rack"), "{reason}");
@@ -162,7 +163,8 @@ async fn missing_chunks_are_read_from_other_datacenters_or_cause_an_error() {
     let fids = chunks(&stack, &bucket, "k").await;
     assert_eq!(fids.len(), 2);
 
-    // The second chunk is missing: the response starts, and must not end early without an error.
+    // The second chunk is missing: the response starts, and its body must then end with an error instead of being
+    // silently truncated.
     stack.volumes.delete(fids[1]).await.unwrap();
     *stack.elsewhere.unreachable.lock() = true;
     let outcome = stack.objects.get(get_request(&bucket, "k")).await.unwrap();

@@ -1,4 +1,5 @@
-//! Encrypted objects over the real stack: every kind of encryption, ranges, parts, copies, and the content of the disk.
+//! Tests encrypted objects on the real storage layers of one node: every kind of encryption, ranges, parts, copies, and
+//! the content of the disk.
 
 use std::path::Path;
 
@@ -23,7 +24,7 @@ fn kms(name: &str) -> RequestedEncryption {
     RequestedEncryption::Kms { key_id: Some(name.to_owned()), context: Some("e30=".to_owned()), bucket_key: Some(true) }
 }
 
-/// The kinds of encryption, each with the key that reads need.
+/// The kinds of encryption, each with the customer's key that a read must send, if any.
 fn requested_encryptions() -> [(&'static str, RequestedEncryption, Option<CustomerKey>); 4] {
     let store = RequestedEncryption::Kms { key_id: None, context: None, bucket_key: None };
     [

@@ -15,7 +15,8 @@ fn there() -> DatacenterId {
     DatacenterId::new(2).unwrap()
 }
 
-/// The report of a datacenter that has applied all or nothing of this one's logs.
+/// The write freeze report of the other datacenter. It has applied all of this datacenter's logs if `has_all` is set,
+/// and nothing otherwise.
 fn report(has_all: bool) -> WriteFreezeReport {
     let ends = (0..PARTITIONS).map(PartitionId).chain([PartitionId::CATALOG]);
     let end = |partition| WriteFreezePosition {

@@ -104,7 +104,7 @@ async fn what_is_gone_at_the_source_is_removed_and_can_come_back() {
     stack.put(&bucket, "a", b"client").await.unwrap();
     stack.objects.remove_import(&row, &key("a"), VersionId::Null).await.unwrap();
     assert_eq!(stack.get(&bucket, "a").await.unwrap(), b"client");
-    // Deletes leave markers, which are removed at the end.
+    // During an import, a delete leaves a delete marker. These markers are removed when the import ends.
     stack.objects.delete(&bucket, delete_item("a")).await.unwrap();
     let ended = stack.objects.set_import(&bucket, None).await.unwrap();
     stack.objects.remove_import_marker(&ended, &key("a")).await.unwrap();

@@ -17,7 +17,7 @@ fn there() -> DatacenterId {
     DatacenterId::new(2).unwrap()
 }
 
-/// An attempt of this node, from before its last start.
+/// An attempt that this node began before it was last restarted.
 fn own_attempt() -> WriteFreezeAttempt {
     let mut name = [9; 16];
     name[..4].copy_from_slice(&1_u32.to_be_bytes());
@@ -29,7 +29,7 @@ fn keep_lifting(stack: &Stack) -> JoinHandle<()> {
     tokio::spawn(async move { objects.lift_left_write_freezes(std::future::pending()).await })
 }
 
-/// The result of a write once its bucket is no longer frozen.
+/// Retries a write until the bucket is no longer frozen, and returns the result.
 async fn put_once_lifted(stack: &Stack, name: &BucketName) -> Result<(), ObjectError> {
     let started = Instant::now();
     loop {

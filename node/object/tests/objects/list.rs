@@ -1,4 +1,4 @@
-//! LIST over the real stack against a sorted reference.
+//! Tests LIST on the real storage layers of one node, by comparing its pages with a sorted reference.
 
 use std::collections::BTreeSet;
 

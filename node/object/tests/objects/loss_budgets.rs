@@ -1,5 +1,5 @@
-//! Writes to a bucket with a loss budget wait, pass or are refused, depending on what other datacenters have
-//! (loss-within-budget).
+//! Tests writes to a bucket with a loss budget. A write is acknowledged at once, waits or is refused, depending on how
+//! far the other datacenters lag (loss-within-budget).
 
 use meridian_object::{
     Ack, BudgetEvent, DocumentKind, LossBudget, ObjectError, RequestTrace, SettingChange, WhenUnreachable,
@@ -12,7 +12,7 @@ use crate::stack::{Stack, delete_item};
 
 const BUDGET: LossBudget = LossBudget { max_loss_ms: 30_000, when_unreachable: WhenUnreachable::Refuse };
 
-/// The other datacenter has everything up to `behind_ms` ago.
+/// Reports that the other datacenter has all writes that are older than `behind_ms`.
 fn copy(stack: &Stack, behind_ms: u64, is_reachable: bool) -> Vec<KnownCopy> {
     let now_ms = stack.objects.now_unix_ms();
     let durable_through = Timestamp::from_unix_ms(now_ms - behind_ms);

@@ -1,4 +1,4 @@
-//! Multipart uploads and copies over the real stack.
+//! Tests multipart uploads and copies on the real storage layers of one node.
 
 use crate::stack::{Stack, body, collect, delete_item, get_request, key, md5_of, pattern, put_request};
 use meridian_object::{

@@ -1,4 +1,4 @@
-//! PUT, GET, HEAD and DELETE over the real stack.
+//! Tests PUT, GET, HEAD and DELETE on the real storage layers of one node.
 
 use std::time::{Duration, Instant};
 
@@ -76,7 +76,8 @@ async fn acknowledged_writes_survive_a_restart() {
     stack.stop().await;
 }
 
-/// The lifecycle worker looks for expired objects only in marked buckets, so a copy must mark its destination.
+/// The lifecycle worker looks for expired objects only in buckets that are marked with `ExpiringObjects`. So a copy
+/// must mark its destination bucket.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_an_object_with_a_time_to_live_marks_its_bucket() {
     let directory = tempdir().unwrap();

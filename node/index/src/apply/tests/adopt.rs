@@ -27,7 +27,7 @@ fn start(group: &mut Group, reason: CopyReason) -> CopyRow {
     copied(group.apply(&Command::StartCopy { reason, began: BEGAN, again: false })).0.unwrap()
 }
 
-/// The part after the key `after`, as a source returns it.
+/// The batch of rows that `source` returns for a copy that continues after the row key `after`.
 fn part(source: &Group, after: &Bytes, size_max: usize) -> CopiedPart {
     let (rows, through) = queries::copied_rows(&source.kv, after, size_max).unwrap();
     let logs = queries::copied_logs(&source.kv, source.machine.datacenter).unwrap();
@@ -97,7 +97,8 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     let last = OriginCursor::from(c.cursor(2).position);
     assert_eq!(queries::entry_stamp_at(&c.kv, dc(2), last), queries::entry_stamp_at(&b.kv, dc(2), last));
 
-    // Both datacenters continue, and the new one accepts writes except where the home is elsewhere.
+    // After the copy, both datacenters accept writes. The new one has copied the bucket's home too, so it refuses
+    // writes until that home is removed.
     b.apply(&Command::Settle { bucket: BUCKET, attempt: attempt(1, 5), home: home(10, 1, None) });
     assert_eq!(c.propose(put("d", 9)), Outcome::HomeElsewhere { home: dc(2) });
     c.apply(&Command::Settle { bucket: BUCKET, attempt: attempt(1, 5), home: home(10, 1, None) });
@@ -119,7 +120,7 @@ fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
         a.propose(put(name, number as u64));
     }
     b.pull(&a);
-    // b is unreachable. Both datacenters continue, and both cut their logs.
+    // b is unreachable. Both datacenters accept writes, and both truncate their logs.
     a.propose(delete("a"));
     a.propose(put("b", 5));
     b.propose(delete("c"));
@@ -208,7 +209,7 @@ fn late_parts_and_other_copies_change_nothing() {
     assert_eq!(c.kv, before);
     let again = start(&mut c, CopyReason::AwayTooLong);
     assert_eq!((again.reason, again.rows), (CopyReason::Joining, 1), "a copy in progress must continue");
-    // Without a copy there is nothing to merge.
+    // A group that has not started a copy ignores the part.
     let mut idle = Group::new(2);
     assert_eq!(copied(idle.apply(&Command::Adopt(Box::new(part(&a, &Bytes::new(), 1))))), (None, None));
 }
@@ -229,7 +230,7 @@ fn a_lost_datacenter_gets_the_end_of_its_own_log_back() {
     while !merge_part(&mut new, &b, 300).has_all_rows() {}
     new.apply(&Command::EndCopyPhase { began: BEGAN, phase: CopyPhase::Rows });
     assert_eq!(new.head_of(dc(1)).position, b.cursor(1).position);
-    // The other datacenter has more entries.
+    // `c` has more entries of the lost log than `b`, the source of the copy.
     new.pull_own(&c);
     new.apply(&Command::EndCopyPhase { began: BEGAN, phase: CopyPhase::Logs });
     assert_eq!(new.head_of(dc(1)).position, c.cursor(1).position);
@@ -326,7 +327,7 @@ fn the_catalog_is_copied_with_users_and_earlier_buckets() {
     assert_eq!(copied(refused).0.unwrap().phase, CopyPhase::Done);
 }
 
-/// A step of two datacenters: which one acts, and how.
+/// One step of a test with two datacenters. It names the datacenter that acts, and its action.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Put(usize, &'static str),
@@ -400,7 +401,8 @@ fn copy_at(to: &mut Group, from: &Group, began: Timestamp) {
     }
 }
 
-/// All versions and tombstones of a partition, by the rest of their row keys.
+/// All versions and tombstones of a partition, each with its row key minus the first byte. That byte differs for
+/// tombstones that are stored separately.
 fn versions(group: &Group) -> Vec<(Vec<u8>, Stamp, VersionKind)> {
     let rows = group.kv.rows().iter().filter(|(row, _)| matches!(row[0], b'o' | b'z'));
     let version = |(row, value): (&Vec<u8>, &Bytes)| {
@@ -411,7 +413,7 @@ fn versions(group: &Group) -> Vec<(Vec<u8>, Stamp, VersionKind)> {
 }
 
 proptest! {
-    /// Whichever logs are cut and whichever rows are copied, both datacenters end with the same rows.
+    /// Whichever logs are truncated and whichever rows are copied, both datacenters end with the same rows.
     #[test]
     fn copies_and_logs_give_the_same_state(steps in prop::collection::vec(any_step(), 1..40)) {
         let mut groups = [Group::new(1), Group::new(2)];

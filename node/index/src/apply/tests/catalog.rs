@@ -1,4 +1,4 @@
-//! Buckets and users.
+//! Tests of buckets and users in the catalog.
 
 use meridian_types::{BucketId, BucketName};
 
@@ -139,7 +139,8 @@ fn concurrent_setting_changes_merge_per_setting_and_record_losses() {
         assert_eq!((*winner, *loser), (stamp(2, 2), stamp(2, 1)));
     }
     assert_eq!(queries::bucket(&a.kv, &name()).unwrap(), queries::bucket(&b.kv, &name()).unwrap());
-    // A change made after both were applied is not a conflict. Removing a document counts as a change.
+    // A change that is made after both concurrent changes were applied is not a conflict. Removing a document counts as
+    // a change.
     a.propose(document(DocumentKind::Policy, ""));
     b.pull(&a);
     let row = queries::bucket(&b.kv, &name()).unwrap().unwrap();

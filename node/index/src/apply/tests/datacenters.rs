@@ -47,7 +47,8 @@ fn a_forgotten_datacenter_stays_forgotten_and_its_name_is_not_used_again() {
     let forgotten = Some(ForgottenAt { incarnation: Incarnation(2), ends });
     let gone = DatacenterRow { forgotten, ..row(3, "dc-c", DatacenterState::Forgotten) };
     assert_eq!(a.propose(change(gone.clone(), None)), Outcome::DatacenterStored);
-    // Another member changes the row later, without knowing of that change.
+    // `b` does not know that dc-c is forgotten, and changes its row with a later stamp. The loop only advances the
+    // stamps of `b`.
     for _ in 0..3 {
         b.propose(change(row(9, "dc-x", DatacenterState::Joining), None));
     }

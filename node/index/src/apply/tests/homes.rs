@@ -41,7 +41,7 @@ fn only_the_home_accepts_mutations() {
     let abort = Operation::AbortUpload { bucket: BUCKET, key: crate::testing::key("u"), upload };
     assert_eq!(a.propose(abort), Outcome::Aborted, "an earlier upload must still be abortable");
     assert_eq!(takes(&mut b), Ok(()));
-    // The home's writes are applied everywhere, because they have already happened.
+    // The home's writes are applied everywhere, because the home has already committed them.
     a.pull(&b);
     assert!(a.object("k").is_some());
     // Without a home, both datacenters accept mutations again.
@@ -161,7 +161,7 @@ fn a_bucket_is_created_with_its_home_under_a_write_freeze() {
     assert_eq!(created, Outcome::BucketCreated { bucket: id(), existed: false });
     let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!(row.home(), Some(BucketHome { changed: row.created, datacenter: Some(dc(2)) }));
-    // A concurrent creation of the same name without a home, in another datacenter, does not remove it.
+    // A concurrent creation of the same name without a home, in another datacenter, does not remove the home.
     let mut other = Group::catalog(2);
     let plain = BucketSettings::default();
     other.propose(Operation::CreateBucket { name: name(), settings: plain, owner: "bob".to_owned() });

@@ -33,7 +33,7 @@ fn listed(group: &Group) -> Vec<Option<u64>> {
     page.versions.iter().map(|version| version.row.body().map(|body| body.size - 1000)).collect()
 }
 
-/// A group whose clock is advanced to a realistic time, above all places of imported versions.
+/// A group whose clock is advanced to a realistic time, later than every stamp that `imported_place` returns.
 fn group(datacenter: u8) -> Group {
     let mut group = Group::new(datacenter);
     group.apply(&Command::Close(time(1 << 60)));

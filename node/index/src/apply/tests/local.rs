@@ -1,4 +1,4 @@
-//! Local puts and deletes: stamps, retries, conditions, write freezes, closing, the log.
+//! Tests of local puts and deletes: stamps, retries, conditions, write freezes, closed timestamps and the log.
 
 use meridian_replicator::LogEntry;
 use meridian_types::{BucketId, EntryHash, Incarnation, RequestId, Sequence, Stamp, TraceContext};

@@ -93,8 +93,8 @@ fn a_survivor_that_has_only_the_new_name_removes_the_old_one() {
     assert_eq!(other_old.propose(remove), Outcome::LoanEnded);
     assert_eq!(queries::removed_at(&other_old.kv, BUCKET, &name).unwrap(), removed_at, "the name was removed twice");
     assert_eq!((dead_chunks(&mut other_old), queries::state(&other_old.kv).unwrap().conflicts), (0, 0));
-    // The first datacenter was only cut off, and now reconnects. Its removal and the survivor's must yield the same
-    // row.
+    // The first datacenter was only cut off, and now reconnects. Both datacenters have removed the old name, and the
+    // two removals must yield the same row.
     other_old.pull(&old);
     old.pull(&other_old);
     assert_eq!(old.row("a").map(|row| row.stamp), other_old.row("a").map(|row| row.stamp));
@@ -183,7 +183,7 @@ fn a_decision_is_certain_however_late_it_is_requested() {
     assert_eq!(decide(&mut new, names[0]), Outcome::LoanDecided(LoanDecision::Taken(taken)));
     assert_eq!(take(&mut new, &old, "b", "c", names[1]), Outcome::TookTooLong);
     assert_eq!(decide(&mut new, names[1]), Outcome::LoanDecided(LoanDecision::NotTaken));
-    // The outcome is unknown after a month.
+    // After a month the decision about the loan is no longer kept, so its outcome is unknown.
     new.apply(&Command::RaiseHorizon { to: behind.plus_ms(31 * 24 * 3_600_000) });
     forget(&mut new);
     assert!(new.rows_of(b'A').is_empty());
@@ -280,7 +280,7 @@ fn a_mark_stays_while_the_old_version_is_queued_under_a_later_write() {
     assert!(b"MN".iter().all(|letter| other.rows_of(*letter).is_empty()));
 }
 
-/// Renames `a`, and writes it first if it does not exist. Returns its version.
+/// Renames `a`, and writes it first if it does not exist. Returns the stamp of the renamed version.
 fn rename(old: &mut Group) -> Stamp {
     if old.object("a").is_none() {
         old.propose(put("a", 1));

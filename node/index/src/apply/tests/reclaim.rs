@@ -1,4 +1,4 @@
-//! The removal of reclaim queue rows and log entries once every member has them, and the location of tombstones.
+//! Tests of removing reclaim queue rows and log entries once every member has them, and of where tombstones are stored.
 
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, Sequence};
@@ -62,8 +62,8 @@ fn chunks_that_a_second_attempt_refers_to_are_live() {
     }
 }
 
-/// A put is applied twice and then overwritten. Its chunks must be queued with the second attempt, because another
-/// datacenter may have both attempts but not yet the overwrite.
+/// A put is applied twice and then overwritten. Its chunks must be queued with the version of the second attempt, not
+/// the first, because another datacenter may have both attempts but not yet the overwrite.
 #[test]
 fn chunks_of_a_repeated_request_wait_for_the_successor_of_its_second_attempt() {
     let mut group = Group::new(1);
@@ -74,7 +74,7 @@ fn chunks_of_a_repeated_request_wait_for_the_successor_of_its_second_attempt() {
     assert_eq!(rows.iter().map(queries::Reclaimable::chunks).collect::<Vec<_>>(), [&[][..], &body(1).chunks]);
 }
 
-/// A part is stored twice, directly or with another upload of that part in between.
+/// The same request stores a part twice. Another request may upload the same part number in between.
 #[test]
 fn chunks_of_a_repeated_part_are_live_after_its_upload_is_completed() {
     for (mode, numbers) in [
@@ -123,7 +123,7 @@ fn logs_are_trimmed_behind_what_is_released_and_keep_their_last_entry() {
     trim(&mut group, 1, 9);
     assert_eq!((queries::oldest_kept(&group.kv, dc(1)).unwrap(), group.rows_of(b'l').len()), (Sequence(5), 1));
 
-    // Another datacenter that had applied everything continues.
+    // Another datacenter that had already applied the removed entries can still pull from the trimmed log.
     let mut other = Group::new(2);
     let mut whole = Group::new(1);
     (1..=5).for_each(|number| drop(whole.propose(put("a", number))));

@@ -1,4 +1,4 @@
-//! Batches of other datacenters.
+//! Tests of applying batches from the logs of other datacenters.
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, Cursor, CursorVector, LogEntry};
@@ -208,8 +208,8 @@ fn the_own_log_takes_back_what_only_another_datacenter_has() {
     assert_eq!((last.row("x"), last.row("y"), last.rows_of(b'l')), (a.row("x"), a.row("y"), a.rows_of(b'l')));
     assert!(queries::conflicts(&last.kv, None, 9).unwrap().is_empty());
 
-    // Its log continues under a new incarnation. `b` has the end of the old log and `c` does not: both can continue
-    // with the new one.
+    // The log of the surviving replica continues under a new incarnation. `b` has the end of the old log and `c` does
+    // not. Both must be able to pull the new incarnation.
     last.apply(&Command::RaiseIncarnation { to: Incarnation(1) });
     last.propose(put("z", 3));
     for group in [&mut b, &mut c] {

@@ -1,4 +1,4 @@
-//! What stable times release, and what they keep.
+//! Tests of which rows are released when the stable times advance, and which are kept.
 
 use bytes::Bytes;
 use meridian_replicator::StableTimes;

@@ -1,4 +1,4 @@
-//! Users, their keys and policies, and groups.
+//! Tests of users, their access keys and policies, and groups.
 
 use crate::testing::{Group, stamp};
 use crate::{
@@ -68,7 +68,7 @@ fn a_resealed_access_key_does_not_undo_a_concurrent_delete() {
     let resealed = row(&one);
     assert_eq!(resealed.access_keys["K1"].value.as_ref().unwrap().secret_key, Secret("new".to_owned()));
     assert_eq!(one.propose(reseal("secret of K1", "newer")), refused(UserRefusal::NoSuchAccessKey), "it has changed");
-    // Another datacenter deletes the key before the new seal arrives there.
+    // Another datacenter deletes the access key before the re-encrypted secret arrives there.
     let mut deleted = shared.clone();
     deleted.access_keys.insert("K1".to_owned(), Register { value: None, changed: stamp(9, 2) });
     assert_eq!(merge_user(Some(&deleted), &resealed).access_keys["K1"].value, None);

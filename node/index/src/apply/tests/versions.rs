@@ -218,7 +218,7 @@ fn lock(mode: RetentionMode, until_unix_ms: u64) -> Change {
     Change::Retention(Some(Retention { mode, until_unix_ms }))
 }
 
-/// Milliseconds since 1970 at a timestamp's raw value.
+/// Converts the raw value of a timestamp to milliseconds since 1970.
 fn unix_ms(raw: u64) -> u64 {
     time(raw).unix_ms()
 }

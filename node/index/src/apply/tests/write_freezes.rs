@@ -1,4 +1,5 @@
-//! Write freezes of several attempts, and the outcome of one whose coordinator is gone (freeze-bucket-everywhere).
+//! Tests of write freezes that several attempts hold, and of finding the outcome of an attempt whose coordinator is
+//! gone (freeze-bucket-everywhere).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -96,7 +97,7 @@ fn the_catalog_reports_the_outcome_of_an_attempt() {
     for number in 1..=3 {
         assert_eq!(outcome(&catalog, id(0), number), WriteFreezeOutcome::Deleted);
     }
-    // The name has a new bucket, and the old one is still deleted.
+    // A new bucket is created with the same name. The old bucket is still reported as deleted.
     catalog.propose(create());
     assert_eq!(outcome(&catalog, id(0), 3), WriteFreezeOutcome::Deleted);
     assert_eq!(outcome(&catalog, id(1), 3), WriteFreezeOutcome::Over { home: None });
@@ -193,14 +194,15 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     assert_eq!(look(&group), (0, 1));
     assert!(deleted.iter().all(|bucket| queries::is_frozen(&group.kv, *bucket).unwrap()), "the freezes must remain");
 
-    // A single open write freeze among them takes three reads: the count, its mark and its row.
+    // Finding a single open write freeze among the permanent ones takes three reads: the count of open freezes, the
+    // freeze's mark and its row.
     write_freeze(&mut group, BUCKET, attempt(2, 1), true);
     assert_eq!(look(&group), (1, 3));
     assert_eq!(group.propose(put("k", 1)), Outcome::Frozen);
     write_freeze(&mut group, BUCKET, attempt(2, 1), false);
     assert_eq!(look(&group), (0, 1));
-    // A member that has not applied the deletion yet attempts it again and gives up: the first attempt's write freeze
-    // stays.
+    // A member that has not applied the deletion yet tries to delete the bucket again, and gives up. The first
+    // attempt's write freeze stays.
     write_freeze(&mut group, deleted[0], attempt(2, 1), true);
     assert_eq!(look(&group).0, 1);
     write_freeze(&mut group, deleted[0], attempt(2, 1), false);
