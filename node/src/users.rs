@@ -31,7 +31,9 @@ impl Users {
     /// Returns the administrator if `access_key` is one of the administrator's keys and has not expired.
     fn administrator(&self, access_key: &str) -> Option<Principal> {
         let keys = self.secrets.admin_keys();
-        let key = keys.iter().find(|key| verify_slices_are_equal(key.access_key.as_bytes(), access_key.as_bytes()).is_ok())?;
+        let key = keys
+            .iter()
+            .find(|key| verify_slices_are_equal(key.access_key.as_bytes(), access_key.as_bytes()).is_ok())?;
         let is_valid = key.ends_unix_ms.is_none_or(|ends| self.objects.now_unix_ms() < ends);
         let (secret_key, identity) = (key.secret_key.clone(), Arc::clone(&self.administrator));
         is_valid.then_some(Principal { secret_key, identity, session: None })
