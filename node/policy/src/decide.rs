@@ -1,14 +1,14 @@
 //! Decides whether a request is allowed, based on the caller's policies, the bucket's policy and the ACLs.
 //!
-//! - A caller in the account of the bucket's owner needs one allow: from its own policies (an account has all
-//!   permissions), or from a bucket policy that names the caller itself. If the bucket policy names only the account,
-//!   the account's own policies decide.
+//! - A caller in the account of the bucket's owner needs one allow. It can come from the caller's own policies, or from
+//!   a bucket policy that names the caller itself. A caller that is the account itself needs no policy. If the bucket
+//!   policy names only the account, the caller's own policies decide.
 //! - A session is also limited by its session policy, unless the bucket policy grants the action to the session itself
 //!   and not only to its role.
 //! - A caller of another account, or an anonymous one, needs an allow from the bucket: its policy, or an ACL.
-//! - ACLs decide about the permissions that they can grant: reading and writing. Everything else is reserved for the
-//!   bucket's owner. An ACL can grant rights to others and takes none from the owner of its bucket or object, even if
-//!   the owner is not listed.
+//! - ACLs apply only to the permissions that they can grant: reading and writing. Everything else is reserved for the
+//!   bucket's owner. An ACL can grant rights to others. It never removes rights from the owner of its bucket or object,
+//!   even if it does not list the owner.
 
 use crate::access_block::{Ownership, PublicAccessBlock};
 use crate::acl::{Acl, Permission};
@@ -30,20 +30,20 @@ pub struct Question<'a> {
 /// The ACL permission that corresponds to an action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// No ACL permission: the action is allowed only to the bucket's owner and to callers that a policy allows.
+    /// No ACL can grant the action. It is allowed only to the bucket's owner and to callers that a policy allows.
     Owner,
-    /// No ACL permission: as `Owner`, and also the object's owner.
+    /// Like `Owner`, but the action is also allowed to the object's owner.
     ObjectOwner,
-    /// On the bucket.
+    /// This permission in the bucket's ACL grants the action.
     Bucket(Permission),
-    /// On the object.
+    /// This permission in the object's ACL grants the action.
     Object(Permission),
 }
 
 /// The bucket or object of the request, with its access settings.
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
-    /// Canonical id.
+    /// The canonical id of the account that owns the bucket.
     pub bucket_owner: &'a str,
     pub policy: Option<&'a Policy>,
     pub acl: &'a Acl,
@@ -53,7 +53,8 @@ pub struct Target<'a> {
     pub ownership: Ownership,
 }
 
-/// Always allowed to the account of the bucket's owner, so that it cannot lock itself out.
+/// A bucket policy cannot deny these actions to the account that owns the bucket, so the account cannot lock itself
+/// out.
 const NEVER_LOCKED_OUT: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
 /// Whether the request is allowed.
@@ -78,27 +79,38 @@ pub fn decide(caller: Caller<'_>, question: Question<'_>, target: Target<'_>) ->
     may_by_itself(user, policy, target.bucket_owner, (action, resource, context))
 }
 
-/// Whether a caller may perform an action in its own account that concerns no bucket.
+/// Whether a caller may perform an action that concerns its own account and not a bucket, such as `iam:CreateUser`.
 pub fn decide_own(user: &UserCaller, action: &str, resource: &str, context: &Context) -> bool {
     (user.admin || of_user(user, action, resource, context) == Some(Effect::Allow))
         && of_session(user, action, resource, context) == Some(Effect::Allow)
 }
 
-/// Whether a caller may assume a role of `account` whose trust policy is `trust`. As for buckets, within one account a
-/// trust policy that names the caller is sufficient; otherwise both sides must allow it.
+/// Whether a caller may assume a role of `account` whose trust policy is `trust`. The rules are the same as for
+/// buckets. If the caller belongs to `account`, a trust policy that names the caller is sufficient. Otherwise both the
+/// trust policy and the caller's own policies must allow the action.
+///
+/// A request with session tags (`aws:TagKeys` in `context`) also needs `sts:TagSession`, because these tags replace the
+/// role's own tags in conditions.
+///
+/// Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/id_session-tags.html>
 pub fn decide_assume(caller: &UserCaller, role: &str, account: &str, trust: &Policy, context: &Context) -> bool {
-    const ACTION: &str = "sts:AssumeRole";
-    let visitor = Visitor { caller: Caller::User(caller), owner: account };
-    if trust.effect(Some(visitor), ACTION, role, context) != Some(Effect::Allow) {
-        return false;
-    }
-    let trust = Some(trust).filter(|_| caller.account == account);
-    may_by_itself(caller, trust, account, (ACTION, role, context))
+    let is_allowed = |action| {
+        let visitor = Visitor { caller: Caller::User(caller), owner: account };
+        trust.effect(Some(visitor), action, role, context) == Some(Effect::Allow)
+            && may_by_itself(
+                caller,
+                Some(trust).filter(|_| caller.account == account),
+                account,
+                (action, role, context),
+            )
+    };
+    let has_tags = context.get("aws:TagKeys").is_some_and(|keys| !keys.is_empty());
+    is_allowed("sts:AssumeRole") && (!has_tags || is_allowed("sts:TagSession"))
 }
 
-/// Whether a caller may use a named key for objects of a bucket. Keys have no policies of their own: the policies of
-/// their account decide. The store's own key may be used by every caller whose policies do not deny it, like the key
-/// that AWS manages.
+/// Whether a caller may use a named encryption (KMS) key for objects of a bucket. Keys have no policies of their own,
+/// so the caller's policies decide. `is_managed` is true for the key that Meridian manages. Like the key that AWS
+/// manages, it may be used by every caller whose policies do not deny it.
 ///
 /// Source: <https://docs.aws.amazon.com/kms/latest/developerguide/key-policy-default.html>
 pub fn decide_key(user: &UserCaller, action: &str, key: &str, is_managed: bool, context: &Context) -> bool {
@@ -131,7 +143,7 @@ fn may_by_itself(
     closeness >= Some(needed)
 }
 
-/// The effect of the caller's own policies. An account needs none.
+/// The effect of the caller's own policies. If none of them applies, a caller that is an account itself is allowed.
 fn of_user(user: &UserCaller, action: &str, resource: &str, context: &Context) -> Option<Effect> {
     let effects = user.policies.iter().filter_map(|policy| policy.effect(None, action, resource, context));
     let effect = effects.reduce(|one, other| if one == Effect::Deny { one } else { other });

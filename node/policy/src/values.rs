@@ -62,8 +62,15 @@ pub fn is_address_block(text: &str) -> bool {
 
 /// Whether an ARN matches a pattern, part by part: a wildcard does not match a colon, except in the resource.
 pub(crate) fn arn_matches(pattern: &str, arn: &str, context: Option<&Context>) -> bool {
-    let (wanted, found): (Vec<&str>, Vec<&str>) =
-        (pattern.splitn(ARN_PARTS, ':').collect(), arn.splitn(ARN_PARTS, ':').collect());
+    // The colon in the name of a variable, as in `${aws:PrincipalAccount}`, does not separate parts.
+    let (mut previous, mut is_in_variable) = (' ', false);
+    let is_separator = |letter: char| {
+        is_in_variable = (is_in_variable && letter != '}') || (context.is_some() && (previous, letter) == ('$', '{'));
+        previous = letter;
+        letter == ':' && !is_in_variable
+    };
+    let wanted: Vec<&str> = pattern.splitn(ARN_PARTS, is_separator).collect();
+    let found: Vec<&str> = arn.splitn(ARN_PARTS, ':').collect();
     wanted.len() == found.len() && wanted.iter().zip(&found).all(|(wanted, found)| matches(wanted, found, context))
 }
 
@@ -86,6 +93,16 @@ mod tests {
         assert!(contains("0.0.0.0/0", "1.2.3.4") && contains("1.2.3.4", "1.2.3.4") && !contains("1.2.3.4", "1.2.3.5"));
         assert!(contains("fd00::/8", "fd12::1") && contains("::/0", "::1") && !contains("::/0", "1.2.3.4"));
         assert!(AddressBlock::parse("1.2.3.4/33").is_none() && AddressBlock::parse("x").is_none());
+    }
+
+    #[test]
+    fn a_variable_may_be_in_any_part_of_an_arn() {
+        let mut context = Context::new();
+        context.add("aws:PrincipalAccount", "12");
+        context.add("aws:username", "ann");
+        let hit = |arn| arn_matches("arn:aws:iam::${aws:PrincipalAccount}:user/${aws:username}", arn, Some(&context));
+        assert!(hit("arn:aws:iam::12:user/ann"));
+        assert!(!hit("arn:aws:iam::13:user/ann") && !hit("arn:aws:iam::12:user/bob"));
     }
 
     #[test]

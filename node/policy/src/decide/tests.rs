@@ -29,7 +29,7 @@ fn bucket_policy(effect: &str, principal: Value, action: &str) -> Policy {
     Policy::parse(&document.to_string(), DocumentKind::Bucket("b")).unwrap()
 }
 
-/// A bucket of `own`, with an object of `writer` in it.
+/// A bucket that belongs to the account `own`. It contains an object that belongs to the account `writer`.
 struct Case {
     policy: Option<Policy>,
     acl: CannedAcl,
@@ -185,7 +185,8 @@ fn users_need_policies_and_accounts_do_not() {
     let deny = identity_policy("Deny", "s3:Put*", "*");
     assert!(!put(&worker(vec![allow.clone(), deny.clone()]), &case));
     assert!(!put(&UserCaller { policies: vec![deny], ..account("own") }, &case), "an account ignored a deny");
-    // The bucket policy alone is sufficient within the account, and not across accounts.
+    // The bucket policy alone is sufficient for a user of the same account. A user of another account also needs an
+    // allow from its own policies.
     let policy = Some(bucket_policy("Allow", json!("*"), "s3:PutObject"));
     let open = Case { policy, ..Case::default() };
     assert!(put(&worker(vec![]), &open));
@@ -208,7 +209,7 @@ fn worker(name: &str, policies: Vec<Arc<Policy>>) -> UserCaller {
     UserCaller { id, name: name.into(), account: "own".into(), policies, ..UserCaller::default() }
 }
 
-/// A session of a role of `own`.
+/// A session of the role `reader` in the account `own`.
 fn role(policies: Vec<Arc<Policy>>) -> UserCaller {
     UserCaller { id: "AROA1:job".into(), role_session: Some("job".into()), ..worker("reader", policies) }
 }
@@ -256,6 +257,24 @@ fn roles_are_matched_by_role_and_session_and_not_as_users() {
         ..Case::default()
     };
     assert!(!case.is_allowed(Caller::User(&user), PUT.0, PUT.1), "a user matched a role of the same name");
+}
+
+#[test]
+fn session_tags_need_their_own_permission() {
+    let mut context = Context::new();
+    context.add("aws:TagKeys", "team");
+    let is_allowed = |actions: Value, policies| {
+        let statement =
+            json!({ "Effect": "Allow", "Principal": { "AWS": "arn:aws:iam::own:user/ann" }, "Action": actions });
+        let document = json!({ "Version": "2012-10-17", "Statement": statement });
+        let trust = Policy::parse(&document.to_string(), DocumentKind::Trust).unwrap();
+        decide_assume(&worker("ann", policies), "arn:aws:iam::own:role/reader", "own", &trust, &context)
+    };
+    let both = || json!(["sts:AssumeRole", "sts:TagSession"]);
+    assert!(is_allowed(both(), vec![]));
+    assert!(!is_allowed(json!("sts:AssumeRole"), vec![]));
+    assert!(!is_allowed(json!("sts:TagSession"), vec![]));
+    assert!(!is_allowed(both(), vec![identity_policy("Deny", "sts:TagSession", "*")]));
 }
 
 #[test]
