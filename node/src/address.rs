@@ -48,7 +48,7 @@ impl Address {
         if port == 0 { Err(refused()) } else { Ok(Self { host, port }) }
     }
 
-    /// The address on which the node itself listens: the given one, or every interface if it is a name.
+    /// The address on which the node listens. If the host is a DNS name, the node listens on every interface.
     pub fn bind(&self) -> SocketAddr {
         match self.host {
             Host::Ip(ip) => SocketAddr::new(ip, self.port),
@@ -56,7 +56,7 @@ impl Address {
         }
     }
 
-    /// The address to connect to; for a name, the first one that it currently resolves to.
+    /// The address to connect to. A DNS name is resolved at each call, and the first result is used.
     ///
     /// # Errors
     /// If the name can't be resolved.

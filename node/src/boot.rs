@@ -2,13 +2,13 @@
 //! node takes part in no raft group before other nodes have confirmed that its disk is the one that they remember (rule
 //! `intact-disks-confirm`).
 //!
-//! `meridian_topology::awaited_confirmations` decides whose confirmations are needed. `Identity` compares the boot
-//! counters that those nodes have recorded with its own. This module waits for the confirmations, and responds to other
-//! nodes that boot.
+//! `meridian_topology::awaited_confirmations` decides whose confirmations are needed. Those nodes report the boot
+//! counter that they have recorded for this node, and `Identity` compares it with the counter on this node's disk. This
+//! module waits for the confirmations, and responds to other nodes that boot.
 //!
-//! If other datacenters remember this datacenter and none of its disks is left, it is founded again: its raft groups
-//! are created anew (`one-founding-again`). `meridian_topology::judge_lost_disks` decides that, once every node has
-//! responded.
+//! To found a datacenter means to create its raft groups. If all disks of this datacenter were lost but other
+//! datacenters remember it, the datacenter is founded again: its raft groups are created anew (`one-founding-again`).
+//! `meridian_topology::judge_lost_disks` decides that, once every node has responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -36,7 +36,7 @@ use crate::server::{JOIN_WAIT_MS_MAX, replication_config};
 /// The pause between two rounds of requests.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
 
-/// Advice for the operator when awaited nodes do not respond.
+/// This text and the next two are advice for the operator when the awaited nodes do not respond.
 const START_ANOTHER: &str = "this node's disk is empty; only another datacenter can determine whether the disk was \
     lost, and none of those that could know responds: start another datacenter";
 const RESTART_GROUPS: &str = "if they are lost for good, see `meridian repair restart-groups --help`";
@@ -45,16 +45,17 @@ const START_EMPTY: &str = "all disks of this datacenter that have responded are 
     other datacenters";
 
 /// How long a node with an empty disk waits for a response from a datacenter that might remember it. The wait ends
-/// early if all datacenters have responded. After the wait, the node assumes that its datacenter is new, but only if
-/// `init` has left the founding mark (`founders-bootstrap`).
+/// early if all datacenters have responded. After the wait, the node assumes that its datacenter is new, but only if it
+/// has the founding mark (`founders-bootstrap`). That is a file that `meridian init` writes and that is deleted after
+/// the first confirmed boot.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
 
-/// The error with which a removed node stops. If removed nodes could start, several of them could together act as their
-/// datacenter, which has continued without them.
+/// The error with which a removed node stops. If removed nodes could start, several of them could form a second
+/// instance of their datacenter, while the real one has continued without them.
 const REMOVED: &str = "the other nodes do not accept this one: it was removed from its datacenter, and can't come \
     back; its disk is left as it is";
 
-/// How long all other nodes must refuse this one before it gives up.
+/// A node stops with `REMOVED` if all other nodes that respond have refused it for this long.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 
 /// The state of this node's disk, as reported to other nodes that boot.
@@ -65,7 +66,7 @@ pub struct OwnDisk {
     booting: Arc<Mutex<Booting>>,
 }
 
-/// The state that this node has learned since it started, and that its control group has not committed.
+/// What this node has learned during its boot. Its control group has not committed this state yet.
 #[derive(Default)]
 struct Booting {
     /// The cluster map of this node's datacenter.
@@ -87,12 +88,13 @@ impl OwnDisk {
         *self.booting.lock() = Booting { map, founding };
     }
 
-    /// The node's boot is confirmed: it may vote from now on.
+    /// Records that the node's boot is confirmed. The node may vote from now on.
     pub fn confirmed(&self) {
         self.is_confirmed.store(true, Ordering::Relaxed);
     }
 
-    /// The boots of other nodes as recorded in the control rows. Available before the control group runs.
+    /// Returns the function that responds to another booting node with what this node remembers of it. The function
+    /// reads the control group's rows from disk, so it works before that group runs.
     pub fn memory(&self) -> BootMemory {
         let (own, store, is_confirmed) = (self.datacenter, self.store.clone(), Arc::clone(&self.is_confirmed));
         let booting = Arc::clone(&self.booting);
@@ -131,7 +133,7 @@ impl OwnDisk {
     }
 }
 
-/// A boot that other disks have confirmed.
+/// A boot that enough other nodes have confirmed.
 pub struct ConfirmedBoot {
     /// Set if the datacenter's replication logs continue under a new incarnation.
     pub renewal: Option<Renewal>,
@@ -143,13 +145,13 @@ pub struct ConfirmedBoot {
 enum Founding {
     /// The datacenter is not founded again, or that was decided earlier.
     No,
-    /// All nodes that have responded have empty disks. The decision waits for these nodes.
+    /// All nodes that have responded have empty disks. The decision waits for the nodes in this set.
     Awaits(BTreeSet<NodeId>),
     Again(RememberedBoot),
 }
 
-/// Evaluates a boot with an empty disk. `is_mapped`: a cluster map of the datacenter is known, so the datacenter is not
-/// new.
+/// Decides whether this node must found its datacenter again. `is_mapped` is true if a cluster map of the datacenter is
+/// known, which means that the datacenter is not new.
 fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding {
     if boot.disk != DiskState::Unused || reports.is_remembered_here {
         // Either this disk is not empty, or other nodes of the datacenter remember this node and so still have their
@@ -164,9 +166,10 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
             let begun = begun.filter(|begun| *begun > boot.incarnation).map(|begun| Incarnation(begun.0 - 1));
             RememberedBoot { incarnation: begun.unwrap_or(last), ..boot }
         }
-        // No other datacenter reports a boot of this node, because the node never reached one or reaches none now. In a
-        // known datacenter, the node follows the decision of the other nodes. If it assumed that the datacenter is new,
-        // they would mistake its disk for a surviving one.
+        // No other datacenter reports a boot of this node: either the node has never contacted another datacenter, or
+        // none is reachable now. If the datacenter has a cluster map, the node follows the decision of the other nodes
+        // of the datacenter. If it assumed instead that the datacenter is new, it would initialise its disk, and the
+        // other nodes would mistake its disk for a surviving one.
         (None, _) if !is_mapped || !boot.nodes.contains(&boot.node) => return Founding::No,
         (None, Some(begun)) => RememberedBoot { boot_counter: 0, incarnation: Incarnation(begun.0.saturating_sub(1)) },
         (None, None) => {
@@ -175,8 +178,8 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
             return if is_left || others.is_empty() { Founding::No } else { Founding::Awaits(others) };
         }
     };
-    // Another node of the same founding may already have initialised its disk. Count that disk as unused, not as a
-    // surviving one.
+    // Another node may already have initialised its disk as part of this same founding. Count that disk as unused, not
+    // as a surviving one.
     let known = reports.remembered.map_or(Incarnation(0), |boot| boot.incarnation);
     let is_founder = |node| reports.foundings.get(node).is_some_and(|founding| *founding > known);
     let disks = reports.siblings.iter();
@@ -191,8 +194,8 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
 /// Calls the other nodes until enough of them have confirmed this boot. If another node has a newer cluster map, `map`
 /// and `config` adopt it, and the nodes that it names are queried.
 ///
-/// # Errors
-/// When the disk went back in time or was replaced; when too few nodes respond within `JOIN_WAIT_MS_MAX`.
+/// # Errors If the disk was restored from an older copy or replaced, if the node was removed from its datacenter, or if
+/// too few nodes respond within `JOIN_WAIT_MS_MAX`.
 pub async fn confirm(
     (config, map): (&mut NodeConfig, &mut ClusterMap),
     (timings, tls, members): (LinkTimings, &TlsIdentity, &Members),
@@ -241,7 +244,8 @@ pub async fn confirm(
             Founding::Again(remembered) if awaited.is_empty() => identity.found_again(remembered)?,
             Founding::Again(_) | Founding::Awaits(_) => None,
         };
-        // A node that was added takes part only in groups that already exist.
+        // A node that was added to a running datacenter never creates raft groups. It waits until it has the cluster
+        // map, which names the existing groups.
         let has_groups = map.is_committed() || !config.joins;
         let may_be_new = !is_alone || (may_found && began.elapsed() >= FIRST_CONTACT_WAIT);
         if !may_be_new && !may_found && !has_warned {
@@ -295,8 +299,8 @@ fn forget_founding(mark: &Path) {
 mod tests {
     use super::*;
 
-    /// The decision of node 1 of three with an empty disk. `siblings`: the other nodes' disks, and the incarnation
-    /// under which they found the datacenter again.
+    /// Returns the decision of node 1, which has an empty disk, in a datacenter of three nodes. `siblings` lists each
+    /// other node with the state of its disk and, if it is founding the datacenter again, the incarnation that it uses.
     fn judge(
         remembered: Option<(u64, u32)>,
         last: u32,
@@ -339,7 +343,8 @@ mod tests {
         assert!(matches!(judge(Some((7, 2)), 2, true, &earlier), Founding::No), "the disk of node 2 is left");
     }
 
-    /// Otherwise the other nodes would mistake this node's disk for a surviving one, and refuse to start.
+    /// If this node assumed that its datacenter is new, the other nodes would mistake this node's disk for a surviving
+    /// one, and refuse to start.
     #[test]
     fn a_node_that_no_peer_remembers_does_not_take_its_lost_datacenter_for_new() {
         let empty = [(2, EMPTY, None), (3, EMPTY, None)];

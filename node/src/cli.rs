@@ -29,7 +29,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// The heading under which the help lists the global options, apart from the options of the command.
+/// The heading under which the help lists the global options, separately from the options of the command.
 const EVERYWHERE: &str = "Options of every command";
 
 /// How client commands find a cluster. These options can be given before or after the command.
@@ -436,7 +436,7 @@ pub struct WaitArgs {
     pub timeout: Duration,
 }
 
-/// `500ms`, `30s`, `2m`, `1h`.
+/// Parses a duration such as `500ms`, `30s`, `2m` or `1h`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let number: u64 = text[..digits].parse().map_err(|_| format!("{text:?}: write a number and ms, s, m or h"))?;
@@ -449,7 +449,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A duration that is long enough for `--watch`.
+/// Parses the interval of `--watch`, which must be at least `WATCH_INTERVAL_MIN`.
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let interval = parse_duration(text)?;
     let too_short = format!("{text:?} is too short: at least {} ms", WATCH_INTERVAL_MIN.as_millis());
@@ -460,7 +460,7 @@ pub fn parse_limit(text: &str) -> Result<usize, String> {
     text.parse().ok().filter(|limit| *limit > 0).ok_or_else(|| "write a number above 0".to_owned())
 }
 
-/// `1024`, `1KiB`, `4MiB`, `1GiB`, `2TiB`.
+/// Parses a size such as `1024`, `1KiB`, `4MiB`, `1GiB` or `2TiB`.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let number: u64 =

@@ -7,7 +7,7 @@ use clap::Args;
 
 use crate::cli::parse_duration;
 
-/// The longest drill.
+/// A drill must be shorter than this.
 const DRILL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, Args)]

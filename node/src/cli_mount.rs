@@ -1,4 +1,4 @@
-//! The arguments of `meridian mount`, and how `mount(8)` and `/etc/fstab` express them.
+//! The arguments of `meridian mount`, and their translation from the options of `mount(8)` and `/etc/fstab`.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -91,7 +91,7 @@ pub fn words_of_helper(words: &[OsString]) -> Option<Vec<OsString>> {
     Some(translated)
 }
 
-/// `allow_other,write-buffer-mib=64` as flags.
+/// Converts mount options such as `allow_other,write-buffer-mib=64` to command-line flags.
 fn flags_of(options: &str) -> Vec<OsString> {
     let wanted = options.split(',').filter(|option| !option.is_empty());
     let wanted = wanted.filter(|option| !IGNORED_OPTIONS.contains(option) && !option.starts_with("x-"));

@@ -58,7 +58,7 @@ fn parse_size_limit(text: &str) -> Result<Limit, String> {
     if text == "none" { Ok(Limit(None)) } else { parse_size(text).map(|size| Limit(Some(size))) }
 }
 
-/// An age in milliseconds.
+/// Parses a duration or the word `none`. The limit is in milliseconds.
 fn parse_age_limit(text: &str) -> Result<Limit, String> {
     let age = || parse_duration(text).map(|age| Limit(Some(age.as_millis() as u64)));
     if text == "none" { Ok(Limit(None)) } else { age() }

@@ -20,11 +20,11 @@ use crate::init::{ReadyDatacenter, ReadyFile, read_ready};
 use crate::output::remark;
 use crate::tls_client::{HttpClient, http_client, read_ca};
 
-/// The longest response that is read.
+/// The maximum size of a response body, in bytes.
 const RESPONSE_SIZE_MAX: usize = 16 << 20;
-/// Deadline of a call whose response does not wait for an event.
+/// The timeout of an ordinary call. Calls in which the server waits for something pass their own timeout.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(15);
-/// How long a node may take to respond to the liveness check, if there are others.
+/// How long a node may take to respond to the liveness check. The check is made only if there are several endpoints.
 const ALIVE_DEADLINE: Duration = Duration::from_secs(2);
 
 const ACCESS_KEY_VARIABLE: &str = "MERIDIAN_ACCESS_KEY";
@@ -38,7 +38,7 @@ pub struct UsageError(pub String);
 /// Calls the REST port of one node. With a ready file, it uses the first node that responds. So an operator can still
 /// inspect the other datacenters when one is lost.
 pub struct AdminClient {
-    /// In the order in which they are tried; not empty.
+    /// The REST addresses, in the order in which they are tried. There is at least one.
     endpoints: Vec<String>,
     /// Whether the warning about using an endpoint other than the first has been logged.
     fallback_logged: AtomicBool,
@@ -47,8 +47,8 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    /// Finds the endpoint and the keys: `--endpoint` with keys from the environment or the ready file, else
-    /// `--ready-file` alone, else the ready file of the default development cluster.
+    /// Finds the endpoints and the keys. With `--endpoint`, the keys come from the environment or from the ready file.
+    /// Without it, both the endpoints and the keys come from the ready file that `find_ready` selects.
     pub fn connect(connection: &ConnectionArgs) -> Result<Self> {
         Self::connect_among(connection, |_, _| true)
     }
@@ -108,7 +108,7 @@ impl AdminClient {
         Ok(Self { endpoints, fallback_logged: AtomicBool::new(false), credentials, http })
     }
 
-    /// The first endpoint that is alive; a single one is not checked.
+    /// Returns the first endpoint that is alive. If there is only one endpoint, it is returned without a check.
     ///
     /// # Errors
     /// If there are several and none responds.
@@ -139,7 +139,8 @@ impl AdminClient {
         response.is_ok_and(|response| response.is_ok_and(|response| response.status() == StatusCode::OK))
     }
 
-    /// The responses of all endpoints to a GET that needs no keys, by endpoint; `None` for one that does not respond.
+    /// Sends an unsigned GET to all endpoints, and returns each endpoint with its response body. The body is `None`
+    /// unless the endpoint responds with 200 in time.
     pub async fn texts(&self, path: &str) -> Vec<(String, Option<String>)> {
         let requests = self.endpoints.iter().map(|endpoint| async move {
             let exchange = async {
@@ -312,7 +313,8 @@ fn names(ready: &ReadyFile, endpoint: &str) -> bool {
 /// Where the Debian package keeps the configuration of its cluster. Only root and the service's user can read it.
 const PACKAGE_READY_FILE: &str = "/etc/meridian/ready.json";
 
-/// The ready file that was named, or that of the default development cluster, or that of the package.
+/// Reads the ready file at `named`. Without a path, it reads the file of the default development cluster if that
+/// exists, and otherwise the file of the Debian package.
 pub fn find_ready(named: Option<&Path>) -> Result<ReadyFile> {
     if let Some(path) = named {
         return read_ready(path);

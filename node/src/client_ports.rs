@@ -1,5 +1,4 @@
-//! The ports for clients, as configured in `node.toml`: their certificate, access log and limits, and their figures in
-//! `/metrics`.
+//! The ports for clients, as configured in `node.toml`: their certificate, access log and limits, and their metrics.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,8 +25,8 @@ pub struct ClientPorts {
 impl ClientPorts {
     /// Reads the certificate and opens the log, if they are configured.
     ///
-    /// # Errors
-    /// One line that names the file and how to correct it.
+    /// # Errors If a file can't be opened or is invalid. The message is one line that names the file and says how to
+    /// correct the problem.
     pub fn open(config: &NodeConfig) -> Result<Self, ConfigError> {
         let open = |section: &AccessLogSection| {
             AccessLog::open(section.file.clone()).map_err(|failure| {
@@ -80,7 +79,7 @@ impl ClientPorts {
         tokio::join!(tls, access);
     }
 
-    /// Updates the figures of `/metrics`.
+    /// Copies the counters of both ports to the metrics that `/metrics` serves.
     pub fn show(&self, metrics: &NodeMetrics) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         for (port, counts) in [("s3", &self.s3), ("rest", &self.rest)] {

@@ -1,8 +1,9 @@
 //! The datacenters of the cluster and their nodes, as this node knows them. They come from the rows of the catalog and
 //! the committed cluster maps, or from `node.toml` until those exist.
 //!
-//! `node.toml` remains authoritative for two kinds of addresses: this node's own, and those of the other nodes that the
-//! file lists. The latter may point to a proxy, which only the file knows about.
+//! `node.toml` remains authoritative for two kinds of addresses: this node's own addresses, and the addresses of the
+//! other nodes that the file lists. The address of another node may point to a proxy, and the committed maps do not
+//! know about proxies.
 //!
 //! Invariants: a map is replaced only by a newer one; a datacenter that was forgotten does not come back; this node is
 //! always among the nodes of its datacenter.
@@ -30,10 +31,11 @@ pub struct ClusterMap {
     /// All datacenters as `node.toml` names them, the local one first.
     configured: Vec<Datacenter>,
     partitions: u16,
-    /// This node was added to a running datacenter, so it is not one of the founders in its configuration.
+    /// Whether this node was added to a running datacenter. If so, it is not one of the founders (the nodes that
+    /// created the datacenter's raft groups), although its configuration lists it with them.
     joins: bool,
     maps: BTreeMap<DatacenterId, DatacenterMap>,
-    /// The catalog's rows of the datacenters. A datacenter without a row keeps its configured state.
+    /// The catalog's row for each datacenter. A datacenter without a row counts as a member.
     rows: BTreeMap<DatacenterId, DatacenterRow>,
 }
 
@@ -46,7 +48,8 @@ impl ClusterMap {
         let configured = std::iter::once(&config.datacenter).chain(&config.others).cloned().collect();
         let maps = cluster_maps(&store.view(GroupId::CONTROL))?;
         let (own, node, partitions) = (config.datacenter.id, config.member.clone(), config.partitions);
-        // The catalog's rows are read as they were at the last stop. Later commits are applied afterwards.
+        // These are the catalog's rows as they were when the node last stopped. Later changes arrive through
+        // `learn_datacenters`.
         let rows = queries::datacenters(&store.view(GroupId::CATALOG)).unwrap_or_else(|error| {
             tracing::error!(%error, "the rows of the datacenters can't be read; the configured ones are used");
             Vec::new()
@@ -55,7 +58,7 @@ impl ClusterMap {
         Ok(Self { own, node, configured, partitions, joins: config.joins, maps, rows })
     }
 
-    /// Adopts the catalog's rows of the datacenters. Returns whether any is new.
+    /// Merges datacenter rows from the catalog into the known rows. Returns whether anything changed.
     pub fn learn_datacenters(&mut self, rows: impl IntoIterator<Item = DatacenterRow>) -> bool {
         let mut is_new = false;
         for row in rows {
@@ -76,7 +79,7 @@ impl ClusterMap {
         u8::try_from(self.rows.values().filter(|row| !is_present(row)).count()).unwrap_or(u8::MAX)
     }
 
-    /// Adopts the maps that are newer. Returns whether any was.
+    /// Adopts each map that is newer than the known map of its datacenter. Returns whether any map was adopted.
     pub fn learn(&mut self, maps: impl IntoIterator<Item = DatacenterMap>) -> bool {
         let mut is_new = false;
         for map in maps {
@@ -104,7 +107,7 @@ impl ClusterMap {
     }
 
     /// All datacenters with their current nodes, the local one first. Forgotten datacenters are omitted. The local one
-    /// is included even if it was forgotten; it learns that from the other datacenters.
+    /// is included even if it was forgotten; a forgotten datacenter learns of its state from the other datacenters.
     pub fn datacenters(&self) -> Vec<Datacenter> {
         let (own, others) = self.configured.split_first().expect("the own datacenter is configured");
         let is_configured = |row: &&DatacenterRow| self.configured.iter().any(|known| known.id == row.id);
@@ -166,7 +169,7 @@ impl ClusterMap {
         }
     }
 
-    /// The local datacenter, without this node if the node was added later.
+    /// The local datacenter as configured. If this node was added later, it is left out.
     fn founders(&self) -> Datacenter {
         let mut datacenter = self.configured[0].clone();
         datacenter.nodes.retain(|node| !self.joins || node.id != self.node.id);
@@ -175,8 +178,8 @@ impl ClusterMap {
 
     /// The map that the control group commits if it has none. It is built from the configuration of this datacenter. A
     /// datacenter that is founded again after losing all disks uses the map that the other datacenters remember
-    /// instead. Its version is raised above any that they can have received. `None` for a node that was added later and
-    /// knows no map.
+    /// instead. The version of that map is raised above every version that the other datacenters may have received.
+    /// `None` for a node that was added later and knows no map.
     pub fn first(&self) -> Option<DatacenterMap> {
         let again = self.own().map(|map| DatacenterMap { version: map.version + MAP_VERSIONS_SKIPPED, ..map.clone() });
         again.or_else(|| self.configured_map())
@@ -205,7 +208,7 @@ impl ClusterMap {
         self.certificates_of(|_, node| node.state == NodeState::Removed, |_| false)
     }
 
-    /// The names in the certificates of all nodes of datacenters that were given up.
+    /// The names in the certificates of all nodes of other datacenters that are lost or forgotten.
     pub fn forgotten_certificates(&self) -> Vec<String> {
         let is_forgotten = |id: DatacenterId| !self.state_of(id).is_accepted() && id != self.own;
         self.certificates_of(|id, _| is_forgotten(id), is_forgotten)
@@ -241,15 +244,15 @@ impl ClusterMap {
         self.accepted().into_iter().flat_map(of).collect()
     }
 
-    /// The datacenters whose nodes may call this node and receive secrets, the local one first. Datacenters that were
-    /// given up are excluded, because third parties may have their disks.
+    /// The datacenters whose nodes may call this node and receive secrets, the local one first. Lost and forgotten
+    /// datacenters are excluded, because third parties may have their disks.
     pub fn accepted(&self) -> Vec<Datacenter> {
         let is_accepted = |other: &Datacenter| other.id == self.own || self.state_of(other.id).is_accepted();
         self.datacenters().into_iter().filter(is_accepted).collect()
     }
 }
 
-/// A datacenter as its row in the catalog names it: with the nodes that it started with.
+/// Converts a datacenter's row in the catalog. The row lists only the nodes that the datacenter started with.
 fn first_nodes(row: &DatacenterRow) -> Option<Datacenter> {
     let node = |node: &DatacenterNode| -> Result<Member, AddressError> {
         Ok(Member {
@@ -285,7 +288,8 @@ pub fn node_info(member: &Member) -> NodeInfo {
     }
 }
 
-/// Converts a node of the map. With `is_inside`, it gets the addresses that are used within its own datacenter.
+/// Converts a node of the map to a `Member`. If `is_inside` is true, the result has the addresses for calls within the
+/// node's datacenter. Otherwise it has the addresses for calls from other datacenters.
 fn member(node: &MapNode, is_inside: bool) -> Result<Member, AddressError> {
     let NodeAddresses { info, gossip, grpc_outside, bulk_outside } = &node.addresses;
     let (grpc, bulk) = if is_inside { (&info.grpc, &info.bulk) } else { (grpc_outside, bulk_outside) };

@@ -1,8 +1,8 @@
 //! A node's configuration: `node.toml`, read once at start, and the secrets beside it.
 //!
-//! Invariants: unknown keys are refused; every id, name and code is parsed into its type here, so that the rest
-//! of the node only sees valid values; secrets that others can read are refused. Each error is one line that
-//! names the field and what to change, and the process exits with 2.
+//! Invariants: unknown keys are refused; every id, name and code is parsed into its type here, so that the rest of the
+//! node only sees valid values; a secrets file that other users can read is refused. Each error is one line that names
+//! the field and what to change, and the process exits with 2.
 
 mod traces;
 mod webhooks;
@@ -106,16 +106,19 @@ pub struct ClusterSection {
 #[serde(deny_unknown_fields)]
 pub struct NodeSection {
     pub name: String,
-    /// Where volumes and the metadata store live; relative to this file.
+    /// The directory of the volumes and the metadata store. The path is relative to `node.toml`.
     pub data: PathBuf,
-    /// A directory with `ca.pem`, `node.pem` and `node.key`; relative to this file.
+    /// A directory with `ca.pem`, `node.pem` and `node.key`. The path is relative to `node.toml`.
     pub tls: PathBuf,
-    /// Access keys and the gossip key; readable by its owner only; relative to this file.
+    /// The file with the administrator's keys, the gossip key and the cluster key. It must be readable by its owner
+    /// only. The path is relative to `node.toml`.
     pub secrets: PathBuf,
-    /// The highest feature level that the node announces. Set it to keep a rollback of the datacenter possible.
+    /// The highest feature level that the node announces. Set it to the current level before an upgrade, so that the
+    /// datacenter can still be rolled back to the older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<u16>,
-    /// The node was added to a running datacenter (`meridian node add`), and never founds one.
+    /// The node was added to a running datacenter (`meridian node add`). It never creates the raft groups of a new
+    /// datacenter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joins: bool,
     /// The node's datacenter was added to a running cluster (`meridian dc add`): it copies the other datacenters' data
@@ -134,11 +137,11 @@ pub struct LimitsSection {
     pub write_buffers_mib: usize,
     /// Memory for buffering the object data of fast clients.
     pub chunk_budget_mib: usize,
-    /// Connections at the S3 port.
+    /// Maximum number of connections at the S3 port.
     pub s3_connections_max: usize,
-    /// TLS handshakes in progress at each port for clients.
+    /// Maximum number of concurrent TLS handshakes at each client port.
     pub handshakes_max: usize,
-    /// Concurrent requests of one access key, at both client ports together; 0 for no limit.
+    /// Maximum number of concurrent requests of one access key, at both client ports together. 0 means no limit.
     pub requests_per_key_max: usize,
     /// Size at which a volume is sealed and another one is used.
     pub volume_size_mib: u64,
@@ -172,17 +175,18 @@ pub struct TimingSection {
     /// critical.
     pub lag_warn_ms: u64,
     pub lag_critical_ms: u64,
-    /// After a node has been silent this long, other nodes take over its duties for new data.
+    /// If a node does not respond for this long, other nodes take over its work for new data, such as mirroring the
+    /// open volumes of other datacenters.
     pub silent_after_ms: u64,
-    /// After a node has been silent this long, its data is copied to other nodes.
+    /// If a node does not respond for this long, its data is copied to other nodes.
     pub repair_after_ms: u64,
     /// A write that takes longer fails. Data that failed writes leave on the disks is deleted after this time.
     pub write_ms_max: u64,
     /// Each node reads all of its volumes again within this many days, to find damage.
     #[serde(skip_serializing_if = "is_verify_days_default")]
     pub verify_days: u64,
-    /// How long a request with `x-meridian-after` waits until the writes that its client has seen elsewhere arrive
-    /// here.
+    /// How long a request with `x-meridian-after` waits for writes that its client has already seen in another
+    /// datacenter.
     pub session_wait_ms: u64,
     /// How long a request with `x-meridian-ack: remote` waits for the confirmation of other datacenters.
     pub remote_ack_wait_ms: u64,
@@ -226,7 +230,8 @@ fn is_verify_days_default(days: &u64) -> bool {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReplicationSection {
-    /// Bytes per second from each other datacenter, for metadata and object data together; none for no limit.
+    /// Maximum bytes per second from each other datacenter, for metadata and object data together. `None` means no
+    /// limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_bytes_per_second_max: Option<u64>,
 }
@@ -272,13 +277,13 @@ impl Default for LifecycleSection {
 pub struct S3Section {
     /// Domains whose subdomains are bucket names (virtual-host style), without ports.
     pub domains: Vec<String>,
-    /// How long request log lines are buffered before they are written to the log buckets that bucket owners
-    /// configured.
+    /// How long the lines of a bucket's access log are buffered. They are then written to the target bucket that the
+    /// bucket's owner has configured.
     pub bucket_logs_seconds: u64,
     /// Accepts requests, presigned URLs and forms that are signed with Signature Version 2.
     pub signature_v2: bool,
-    /// How long a copy or a CompleteMultipartUpload may run before the node starts the response. After that, the node
-    /// sends a space at this interval to keep the connection open.
+    /// How long a copy request or a CompleteMultipartUpload may run before the node starts the response. After that,
+    /// the node sends a space at this interval to keep the connection open.
     pub keep_alive_ms: u64,
 }
 
@@ -318,11 +323,13 @@ pub enum BlobAuthSetting {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientTlsSection {
-    /// The server's certificate and the intermediate certificates, in PEM form; relative to this file.
+    /// The server's certificate and the intermediate certificates, in PEM form. The path is relative to `node.toml`.
     pub certificate: PathBuf,
-    /// Its private key in PEM form, readable by its owner only; relative to this file.
+    /// The certificate's private key, in PEM form. The file must be readable by its owner only. The path is relative to
+    /// `node.toml`.
     pub key: PathBuf,
-    /// Clients that request a name (SNI) get the first of these certificates that is valid for that name.
+    /// Additional certificates. A client that requests a host name (SNI) gets the first of these certificates that is
+    /// valid for that name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub further: Vec<ClientIdentitySection>,
 }
@@ -351,7 +358,8 @@ impl ClientTlsSection {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessLogSection {
-    /// The log file, relative to this file. It is appended to, and created again if it was renamed.
+    /// The log file. The path is relative to `node.toml`. The node appends to the file, and creates it again if it was
+    /// renamed.
     pub file: PathBuf,
 }
 
@@ -359,8 +367,8 @@ pub struct AccessLogSection {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EncryptionSection {
-    /// The list of named keys that `meridian kms` keeps; relative to this file. Without a list, only the store's own
-    /// key exists.
+    /// The list of named keys that `meridian kms` maintains. The path is relative to `node.toml`. If the file does not
+    /// exist, only the built-in key `aws/s3` is available.
     pub keys: PathBuf,
     /// Accept customer keys (SSE-C) over plain HTTP. Use only if traffic between clients and this node can't be
     /// intercepted.
@@ -398,7 +406,7 @@ pub struct MemberSection {
     pub gossip: Address,
 }
 
-/// One node of the cluster, checked.
+/// The validated configuration of one node of the cluster.
 #[derive(Debug, Clone)]
 pub struct Member {
     pub id: NodeId,
@@ -411,7 +419,7 @@ pub struct Member {
     pub gossip: Address,
 }
 
-/// One datacenter, checked.
+/// The validated configuration of one datacenter.
 #[derive(Debug, Clone)]
 pub struct Datacenter {
     pub id: DatacenterId,
@@ -465,9 +473,10 @@ pub struct NodeConfig {
 pub struct Secrets {
     pub access_key: String,
     pub secret_key: String,
-    /// 64 hex digits: seals gossip datagrams.
+    /// The key that encrypts gossip datagrams, as 64 hex digits.
     pub gossip_key: String,
-    /// 64 hex digits, the same in every datacenter: seals the users' secret keys and session tokens.
+    /// The key that encrypts the users' secret keys and session tokens, as 64 hex digits. It is the same in every
+    /// datacenter.
     pub cluster_key: String,
 }
 
@@ -485,7 +494,7 @@ impl Secrets {
         Ok(key)
     }
 
-    /// The key that seals secret keys and tokens.
+    /// The key that encrypts secret keys and session tokens.
     ///
     /// # Errors
     /// If `cluster_key` is not a valid key.

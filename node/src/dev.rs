@@ -1,5 +1,5 @@
-//! `meridian dev`: a whole cluster in one process, over the same sockets, raft, gossip, mTLS and RocksDB as
-//! `meridian node`. Only memory is shared: one block cache and one write-buffer budget for all nodes.
+//! `meridian dev`: runs a whole cluster in one process. The nodes use sockets, raft, gossip, mTLS and RocksDB in the
+//! same way as `meridian node`. They share only one block cache and one write-buffer budget.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,7 +20,7 @@ use crate::signals::StopSignals;
 
 /// How long the datacenters may take until all of them are ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The flush interval of bucket access logs. It is short, so that they can be tried out without waiting.
+/// The flush interval of bucket access logs. It is short, so that a user who tries the feature sees log objects soon.
 const BUCKET_LOGS_SECONDS: u64 = 5;
 
 /// The default directory of `meridian dev`.
@@ -125,8 +125,8 @@ fn open_or_create(args: &DevArgs, directory: &Path) -> Result<ReadyFile> {
         wan_address: None,
         public_address: None,
         limits: LimitsSection::default(),
-        // Blob writes need no token here, because the cluster binds only to loopback and fids can't be guessed (their
-        // cookie is secret).
+        // Blob writes need no token here, because the cluster binds only to loopback and blob ids (fids) can't be
+        // guessed: each contains a secret cookie.
         rest: RestSection { blob_auth: BlobAuthSetting::Open, bucket_metrics: true },
         tls: args.tls,
     };

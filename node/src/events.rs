@@ -5,7 +5,7 @@ use meridian_rest::NodeMetrics;
 use meridian_types::Timestamp;
 use metrics::Label;
 
-/// Updates the figures of all webhooks.
+/// Updates the metrics of all webhooks.
 pub fn show(events: &Events, now: Timestamp, metrics: &NodeMetrics) {
     for (webhook, figures) in events.figures(now) {
         let labels = || vec![Label::new("webhook", webhook.clone())];

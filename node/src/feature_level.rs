@@ -1,5 +1,6 @@
 //! The feature level that this node announces, and the one that its datacenter already uses. A feature level
-//! (`meridian_types::FeatureLevel`) numbers the formats of commands and rows that a release understands.
+//! (`meridian_types::FeatureLevel`) is a version number for the formats of raft commands and stored rows that a release
+//! understands.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The figures about replication and volumes in `/metrics`.
+//! The metrics about replication and volumes that `/metrics` exports.
 //!
 //! Invariant: a lag or an age that is not known yet is left out.
 

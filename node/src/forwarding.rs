@@ -1,5 +1,5 @@
-//! Connects the S3 gateway with the links to other datacenters: it sends forwarded requests to them, and handles the
-//! requests that they forward.
+//! Connects the S3 gateway with the links to other datacenters. The gateway can then forward client requests to other
+//! datacenters, and handle the requests that other datacenters forward to this one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub(crate) fn of_console(door: ForwardedRequests) -> S3Handler {
     })
 }
 
-/// Handles requests at the bulk port that other datacenters forward for their clients.
+/// Handles client requests that other datacenters have forwarded. They arrive at the bulk port.
 pub(crate) fn through(door: ForwardedRequests) -> ForwardHandler {
     Arc::new(move |request, client| {
         let door = door.clone();

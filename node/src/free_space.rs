@@ -1,4 +1,5 @@
-//! Watches the free space on this node's disk, and announces it to the other nodes by gossip. Placement uses it.
+//! Watches the free space on this node's disk, and announces it to the other nodes by gossip. The announced value is
+//! used to choose nodes for new volumes (placement).
 //!
 //! Gossip is only a hint. With a stale value, placement makes worse choices, and a write that does not fit fails (after
 //! ENOSPC, the volume accepts no more appends).
@@ -23,7 +24,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The announced value is rounded down to a multiple of this.
 const STEP: u64 = 16 << 20;
 
-/// Announces the free space below `directory` until the membership is dropped.
+/// Periodically announces the free space of the file system that contains `directory`. Returns when the gossip
+/// membership is dropped.
 pub async fn announce(gossip: Weak<ChitchatMembership>, directory: PathBuf) {
     loop {
         let path = directory.clone();
@@ -61,7 +63,8 @@ pub async fn watch(room: Arc<DiskRoom>) {
     }
 }
 
-/// Why a node can't write metadata because its disk is full, as a message for operators. `None` if it can.
+/// Why a node can't write metadata because its disk is full, as a message for operators. `None` if the disk has room
+/// for metadata.
 pub fn missing_for_metadata(room: Room) -> Option<&'static str> {
     match room {
         Room::Metadata => None,
@@ -76,7 +79,7 @@ pub fn too_little(free: u64) -> String {
     format!("its disk is full ({free} are free, and the last {reserve} are kept for metadata)")
 }
 
-/// The free space that a node has announced; `None` until then.
+/// The free space that a node has announced. `None` if it has not announced a value yet.
 pub fn of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<u64> {
     let members = gossip.members();
     members.iter().find(|member| member.node == node)?.values.get(KEY)?.parse().ok()

@@ -1,11 +1,13 @@
 //! The identity file of a data directory: which node owns the directory, and how often that node has been started. The
 //! count shows when a disk was restored from an old copy (rollback-detected).
 //!
-//! The boot counter is raised and synced before the node serves requests; the control group refuses a counter that has
-//! decreased, because that means the disk was restored from an old copy.
+//! This count is the boot counter. It is incremented and synced before the node serves requests. The control group
+//! refuses a node whose boot counter has decreased, because its disk was then restored from an older copy. Such a disk
+//! is said to have gone back in time.
 //!
-//! Invariants: a directory of another cluster, datacenter or node is refused. So is a configuration that would move
-//! existing keys to other partitions, or raft groups to other nodes. Only one process at a time uses a directory.
+//! Invariants: a directory of another cluster, datacenter or node is refused. A configuration is refused if it would
+//! move existing object keys to other partitions, or raft groups to other nodes. Only one process at a time uses a
+//! directory.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -79,7 +81,8 @@ fn with_advice(error: &io::Error) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     pub partitions: u16,
-    /// The nodes of this datacenter with their racks; empty once the cluster map has different nodes.
+    /// The nodes of this datacenter with their racks. The list is cleared when the nodes in the cluster map first
+    /// differ from it (see `Identity::follow_map`).
     pub nodes: BTreeMap<NodeId, String>,
 }
 
@@ -108,8 +111,9 @@ struct Stored {
     datacenter: DatacenterId,
     node: NodeId,
     boot_counter: u64,
-    /// This disk went back in time, and its volumes and logs must still be renewed under this incarnation
-    /// (rollback-detected).
+    /// Set while a renewal is pending, because this disk went back in time or all disks of the datacenter were lost
+    /// (rollback-detected). In a renewal, the replication logs continue under this new incarnation, and the old volumes
+    /// are closed for appends.
     renewal: Option<Incarnation>,
 }
 
@@ -121,14 +125,16 @@ pub struct Identity {
     layout: Layout,
     /// `Unused` until the first boot is confirmed. The identity file is not written before that.
     disk: DiskState,
-    /// All disks of the datacenter were lost, and its groups are new. They have not committed that yet.
+    /// All disks of the datacenter were lost, and this node is recreating the raft groups. The new groups have not
+    /// committed that decision yet.
     founds_again: bool,
     _lock: File,
 }
 
 impl Identity {
-    /// Claims `directory` for this node and counts the boot. An unused directory stays unused until `confirm`, so a
-    /// node whose disk was replaced has no history here, however often it is started.
+    /// Claims `directory` for this node and increments the boot counter. In an unused directory, the identity file is
+    /// not written until `confirm`. So a replaced disk is still recognized as unused, no matter how often the node is
+    /// started.
     ///
     /// # Errors
     /// Names the owner of the directory, the process that uses it, or the part of `layout` that can't be changed.
@@ -206,13 +212,13 @@ impl Identity {
     }
 
     /// Compares this boot with the boots that other nodes have recorded, to detect a disk that went back in time. If
-    /// this node is the only one of its datacenter, it then continues under a new incarnation of its replication logs.
-    /// That decision is made durable first, so the incarnation is also returned if an earlier start did not finish the
-    /// renewal.
+    /// the disk went back and this node is the only one of its datacenter, the node continues under a new incarnation
+    /// of its replication logs. The new incarnation is written to disk before it is returned. It is returned again at
+    /// each start until `renewed` is called.
     ///
     /// # Errors
-    /// `WentBack` or `Replaced` if the datacenter has several `nodes`: the others may have relied on state that this
-    /// disk has lost.
+    /// `WentBack` or `Replaced` if the disk went back in time or was replaced, and the datacenter has several `nodes`.
+    /// The other nodes may have relied on state that this disk has lost.
     pub fn judge(&mut self, reports: &PeerReports, nodes: usize) -> Result<Option<Renewal>, IdentityError> {
         let went_back = reports.went_back(self.stored.boot_counter, self.disk);
         let is_unfinished = self.stored.renewal.is_some() && !self.founds_again;
@@ -236,9 +242,9 @@ impl Identity {
         self.stored.renewal.map(renewal)
     }
 
-    /// Records that all disks of this datacenter were lost, and that its groups are founded again under a new
-    /// incarnation of its logs. The decision is made durable here first, so the next start continues an interrupted
-    /// founding.
+    /// Records that all disks of this datacenter were lost, and that its raft groups are founded again (recreated)
+    /// under a new incarnation of its logs. This function writes the marker file, and `confirm` writes the incarnation.
+    /// Once both are on disk, the next start continues an interrupted founding.
     ///
     /// # Errors
     /// If the decision can't be written.
@@ -254,8 +260,8 @@ impl Identity {
         Ok(self.renewal())
     }
 
-    /// Whether this start or an earlier one founds the groups of the datacenter, even if other nodes remember older
-    /// groups.
+    /// Whether this node is recreating the raft groups of the datacenter, although other nodes remember older groups.
+    /// The decision may have been made at this start or at an earlier, interrupted one.
     pub fn founds_again(&self) -> bool {
         self.founds_again
     }
@@ -265,8 +271,9 @@ impl Identity {
         self.stored.renewal.filter(|_| self.founds_again)
     }
 
-    /// Called when other nodes have recorded a later boot of this node than its disk has. From the next start at the
-    /// latest, its logs continue under a new incarnation, which is made durable here first.
+    /// Called when other nodes have recorded a later boot of this node than its disk has. Chooses a new incarnation and
+    /// writes it to the identity file. The node's logs continue under that incarnation from the next start at the
+    /// latest.
     ///
     /// # Errors
     /// If the record can't be written.

@@ -1,8 +1,9 @@
-//! `meridian init`: writes a cluster to a directory — a configuration, an identity and secrets for each node,
-//! the CA, and `ready.json`, which lists all addresses and keys for clients.
+//! `meridian init`: writes the files of a new cluster to a directory, `D` below. Each node gets a configuration, a TLS
+//! identity and secrets. The directory also contains the CA, and `ready.json`, which lists all addresses and keys for
+//! clients.
 //!
 //! ```text
-//! D/ca/{ca.pem,ca.key}      the CA; its key is needed only to add nodes
+//! D/ca/{ca.pem,ca.key}      the CA; its key is needed only to add nodes and to renew certificates
 //! D/ready.json              endpoints and the first access key
 //! D/<dc>/<node>/            node.toml, secrets.toml, tls/{ca.pem,node.pem,node.key}, data/
 //!                           client-tls/{cert.pem,key.pem} (with --tls)
@@ -30,7 +31,8 @@ use crate::config::{
 };
 use crate::pki::Authority;
 
-/// Ports of one datacenter: node j of datacenter i starts at `port_base + 100 * i + 10 * j`.
+/// The number of ports reserved for one datacenter. The ports of node j of datacenter i start at
+/// `port_base + 100 * i + 10 * j`.
 pub const DATACENTER_PORTS: u16 = 100;
 pub const NODE_PORTS: u16 = 10;
 /// Maximum number of nodes whose ports fit into the 100 ports of a datacenter.
@@ -54,7 +56,8 @@ pub struct ClusterPlan {
     pub partitions: u16,
     /// `None` selects the default for this number of datacenters, nodes and racks.
     pub code: Option<ReplicaCode>,
-    /// The host that nodes are reached at; `{node}` and `{datacenter}` stand for their names.
+    /// The host at which nodes are reached. `{node}` and `{datacenter}` are replaced with the names of the node and of
+    /// its datacenter.
     pub address: String,
     /// The host for connections from other datacenters, if it differs from `address`.
     pub wan_address: Option<String>,
@@ -133,8 +136,8 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
     std::fs::File::open(parent).and_then(|dir| dir.sync_all()).with_context(|| format!("sync {}", parent.display()))
 }
 
-/// Creates a directory with its parents. When run as root, it gives each new directory to the owner of its parent,
-/// because the node runs as that user. `write_atomically` does the same for files.
+/// Creates a directory with its parents. When run as root, it sets the owner of each new directory to the owner of the
+/// parent directory, because the node runs as that user. `write_atomically` does the same for files.
 pub fn create_directory(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -154,8 +157,8 @@ pub fn create_directory(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Gives `file` the owner of the file that it replaces, or else of its directory. So the node's user can still read a
-/// file that root has written.
+/// Sets the owner of `file` to the owner of the file at `path` that it replaces. If there is no such file, uses the
+/// owner of the directory `parent`. So the user that runs the node can still read a file that root has written.
 fn keep_owner(file: &std::fs::File, path: &Path, parent: &Path) {
     let replaced = std::fs::metadata(path).ok();
     if let Some(replaced) = &replaced {
@@ -204,7 +207,7 @@ impl ClusterPlan {
 
     /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the local one. A
     /// datacenter of three nodes in two racks is an exception, because with two required copies the loss of one node
-    /// would stop its writes. It gets the second copy only if there is no other datacenter.
+    /// would stop its writes. Such a datacenter gets the second copy only if it is the only datacenter of the cluster.
     pub fn code(&self) -> ReplicaCode {
         self.code.unwrap_or_else(|| {
             let with_second = ReplicaCode::for_shape(self.datacenters as u8, self.nodes, self.racks);
@@ -235,7 +238,7 @@ impl ClusterPlan {
         Ok(tree)
     }
 
-    /// In one line, which losses the cluster survives with its default replica code.
+    /// Describes in one line which losses the cluster survives with its default replica code.
     pub fn survives(&self) -> String {
         let code = self.code();
         let writes_go_on = self.writes_without_any_node(code);
@@ -300,7 +303,7 @@ impl ClusterPlan {
     /// Writes the cluster.
     ///
     /// # Errors
-    /// When the plan can't be met, or the directory already holds a cluster.
+    /// If the plan is invalid, or the directory already holds a cluster.
     pub fn write(&self) -> Result<ReadyFile> {
         let code = self.check().map_err(|error| UsageError(format!("{error:#}")))?;
         let directory = &self.directory;
@@ -436,7 +439,8 @@ impl ClusterPlan {
     }
 }
 
-/// Writes a certificate for the client ports of the node in `home`, which clients know by `names`.
+/// Writes a certificate for the client ports into the node directory `home`. The certificate is valid for the host
+/// names in `names`.
 pub fn write_client_certificate(
     authority: &Authority,
     home: &Path,

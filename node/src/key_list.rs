@@ -11,8 +11,8 @@
 //! The file contains no secret: each version is derived from the cluster's key, which is the same in every datacenter.
 //! So a node can decrypt data of a key that its own list does not have yet.
 //!
-//! Invariants: the number of versions only grows; a key is never removed, only disabled; the store's own key always
-//! exists; if a list can't be read, the previous one stays in force.
+//! Invariants: the number of versions only grows; a key is never removed, only disabled; the built-in key (`aws/s3`)
+//! always exists; if a list can't be read, the previous one stays in force.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
@@ -98,7 +98,7 @@ impl KeyList {
         Ok(done)
     }
 
-    /// All keys by id, the store's own included.
+    /// Returns all keys sorted by id, including the built-in key.
     pub fn entries(&self) -> Vec<KeyEntry> {
         let mut entries = self.keys.clone();
         if self.find(MANAGED_KEY_ID).is_none() {
@@ -112,7 +112,7 @@ impl KeyList {
         self.keys.iter().find(|key| key.id == id)
     }
 
-    /// Mutable access to the key with this id. The store's own key is added to the list if it has no entry yet.
+    /// Mutable access to the key with this id. The built-in key is added to the list if it has no entry yet.
     pub fn entry(&mut self, id: &str) -> Option<&mut KeyEntry> {
         if id == MANAGED_KEY_ID && self.find(id).is_none() {
             self.keys.push(managed());
@@ -120,7 +120,7 @@ impl KeyList {
         self.keys.iter_mut().find(|key| key.id == id)
     }
 
-    /// Adds a key with one version. `false` if it exists.
+    /// Adds a key with one version. Returns `false` if the key already exists.
     ///
     /// # Errors
     /// For an id that clients can't use.
@@ -148,7 +148,7 @@ fn check_id(id: &str) -> Result<()> {
     Ok(())
 }
 
-/// A node's list: read when it is needed, and again when the file changes.
+/// The key list of a running node. It is read at start. A later lookup reads it again if the file has changed.
 #[derive(Debug)]
 pub struct KeyFile {
     path: PathBuf,

@@ -16,7 +16,7 @@ use crate::config::Datacenter;
 /// Where a node is reached, and the name in its certificate.
 type Target = (String, String);
 
-/// One lazy channel per node.
+/// One channel for each other node. A channel connects when it is first used.
 pub struct DatacenterLinks {
     own: NodeId,
     identity: Identity,

@@ -1,6 +1,7 @@
 //! The binary `meridian`: a node, a development cluster, and the commands that operators use.
 //!
-//! Exit codes: 0 success, 1 warning (status) or a failed operation, 2 invalid input or configuration, or a time-out.
+//! The exit code is 0 on success. It is 1 if an operation failed or a status command reports a warning. It is 2 for
+//! invalid input, an invalid configuration, or a timeout.
 
 mod address;
 mod boot;
@@ -163,7 +164,8 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Structured logs to standard error: JSON for a node, text elsewhere; `MERIDIAN_LOG` sets the levels.
+/// Sends structured logs to standard error. `meridian node` logs JSON, and all other commands log text. `MERIDIAN_LOG`
+/// sets the levels.
 fn init_logging(json: bool) {
     let filter = tracing_subscriber::EnvFilter::try_from_env("MERIDIAN_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn,meridian=info,openraft=error,chitchat=error"))

@@ -1,8 +1,8 @@
 //! Writes the node directories of a datacenter that is added to a running cluster, as `meridian init` does for the
 //! first datacenters.
 //!
-//! The directories are written beside the CA's key. Settings and secrets are copied from another node of the cluster.
-//! The nodes of the other datacenters are those that the cluster reports.
+//! The directories are written into the cluster directory, which contains the CA's key. Settings and secrets are copied
+//! from another node of the cluster. The node lists of the other datacenters come from the running cluster.
 //!
 //! Invariants: nothing that exists is overwritten, except `ready.json`, to which the new datacenter is added; every
 //! file is accessible only to its owner.
@@ -21,13 +21,14 @@ use crate::init::{
 };
 use crate::new_node::{ModelNode, load_authority, member, write_client_tls, write_identity};
 
-/// The shape of a new datacenter. Missing values are derived from the other datacenters.
+/// The name, size and addresses of a new datacenter. Missing values are derived from the other datacenters.
 #[derive(Debug, Clone)]
 pub struct DatacenterPlan {
     pub name: String,
     pub nodes: u16,
     pub racks: u16,
-    /// The host that nodes are reached at; `{node}` and `{datacenter}` stand for their names.
+    /// The host at which the new nodes are reached. `{node}` and `{datacenter}` are replaced with the name of the node
+    /// and of the datacenter.
     pub address: Option<String>,
     /// The host for connections from other datacenters, if it differs from `address`.
     pub wan_address: Option<String>,
@@ -59,11 +60,10 @@ impl ClusterFiles {
         self.path.join(datacenter).join(node)
     }
 
-    /// The nodes of the new datacenter with their addresses. By default they get the host that all nodes share, and the
-    /// ports after those of the existing nodes.
+    /// The nodes of the new datacenter with their addresses. The plan may omit the host only if all existing nodes use
+    /// `127.0.0.1`. If existing nodes use the same host, the default ports follow theirs.
     ///
-    /// # Errors
-    /// `UsageError` when the plan can't be met, or the directory of a node exists.
+    /// # Errors `UsageError` if the plan is invalid or incomplete, or if the directory of a new node exists already.
     pub fn entry(&self, plan: &DatacenterPlan) -> Result<DatacenterEntry> {
         let refused = |problem: String| anyhow::Error::from(UsageError(problem));
         if plan.nodes == 0 || plan.nodes > NODES_MAX {
@@ -101,7 +101,8 @@ impl ClusterFiles {
         Ok(DatacenterEntry { id: 0, name: plan.name.clone(), nodes })
     }
 
-    /// Writes the directories of the new nodes, and names the datacenter in `ready.json`. Returns each `node.toml`.
+    /// Writes the directories of the new nodes, and adds the datacenter to `ready.json`. Returns the path of each
+    /// `node.toml`.
     ///
     /// # Errors
     /// When a file can't be written.

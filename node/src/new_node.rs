@@ -1,7 +1,7 @@
 //! Writes the directory of a node that is added to a running cluster, as `meridian init` does for the first nodes.
 //!
-//! The directory is written beside the CA's key. Settings and secrets are copied from another node of the cluster. The
-//! nodes of the datacenter are those that the cluster reports.
+//! The directory is written into the cluster directory, which contains the CA's key. Settings and secrets are copied
+//! from another node of the cluster. The list of the datacenter's nodes comes from the running cluster.
 //!
 //! Invariants: nothing that exists is overwritten, except `ready.json`, to which the new node is added; every file is
 //! accessible only to its owner.
@@ -21,13 +21,13 @@ use crate::pki::Authority;
 /// The addresses of the new node. Missing values are derived from the existing nodes.
 #[derive(Debug, Clone, Default)]
 pub struct Place {
-    /// The host that nodes are reached at.
+    /// The host at which other nodes reach the new node.
     pub address: Option<String>,
     /// The host for connections from other datacenters, if it differs from `address`.
     pub wan_address: Option<String>,
     /// The host for clients in `ready.json`, if it differs from `address`.
     pub public_address: Option<String>,
-    /// The first of its ports.
+    /// The first port of the new node.
     pub port: Option<u16>,
 }
 
@@ -39,10 +39,10 @@ pub struct ModelNode {
 }
 
 impl ModelNode {
-    /// Finds a node that is still in the directory, preferably in the datacenter at index `preferred`.
+    /// Finds a node whose `node.toml` is still in the cluster directory, preferably in the datacenter at index
+    /// `preferred`.
     ///
-    /// # Errors
-    /// `UsageError` when the directory has no CA key, or no node any more.
+    /// # Errors `UsageError` if the directory contains no CA key, or no `node.toml` of any node.
     pub fn find(path: &Path, ready: &ReadyFile, preferred: Option<usize>) -> Result<Self> {
         if !path.join("ca/ca.key").exists() {
             let path = path.display();
@@ -98,14 +98,14 @@ pub struct ClusterDirectory {
     ready: ReadyFile,
     /// The index of the datacenter in `ready`.
     datacenter: usize,
-    /// The configuration and the secrets of a node there.
+    /// The configuration and the secrets of an existing node. The new node copies them.
     model: NodeFile,
     secrets: Secrets,
 }
 
 impl ClusterDirectory {
-    /// Opens the directory for a node called `name`, in `datacenter`. By default, the datacenter is taken from the
-    /// prefix of `name`.
+    /// Opens the cluster directory in order to add the node `name` to `datacenter`. By default, the datacenter is taken
+    /// from the prefix of `name`.
     ///
     /// # Errors
     /// `UsageError` if `path` is not a cluster directory with a CA key, or the datacenter can't be determined.
@@ -127,7 +127,7 @@ impl ClusterDirectory {
         &self.ready.datacenters[self.datacenter].name
     }
 
-    /// Whether `ready.json` names a node of the datacenter.
+    /// Whether `ready.json` lists `node` in this datacenter.
     pub fn names(&self, node: &str) -> bool {
         self.ready.datacenters[self.datacenter].nodes.iter().any(|known| known.name == node)
     }
@@ -254,7 +254,7 @@ pub fn member(node: &NodeEntry) -> Result<MemberSection> {
     })
 }
 
-/// A certificate for the client ports.
+/// Issues a certificate for the node's client ports, and writes it into the node's directory.
 pub fn write_client_tls(
     authority: &Authority,
     home: &Path,

@@ -1,4 +1,4 @@
-//! The output of commands: results to standard output, remarks to standard error.
+//! The output of commands. Results are written to standard output, and remarks to standard error.
 //!
 //! Invariants: a reader that closes the pipe early (`| head -1`) is not an error and does not change the exit code; any
 //! other reason that prevents writing a result, such as a full disk, is an error.
@@ -9,7 +9,7 @@ use std::io::{ErrorKind, Write};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-/// Writes one or several lines to standard output. False if the reader has closed it.
+/// Writes one or several lines to standard output. Returns false if the reader has closed the pipe.
 ///
 /// # Errors
 /// If the write failed for another reason than a closed reader.
@@ -33,7 +33,7 @@ pub fn remark(text: impl Display) {
     let _ = std::io::stderr().lock().write_all(format!("{text}\n").as_bytes());
 }
 
-/// An error with its causes, without repeating a cause that the text already contains.
+/// Formats an error with its causes. A cause is omitted if the text already contains it.
 pub fn in_words(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string).filter(|cause| !cause.is_empty()) {
@@ -54,7 +54,7 @@ fn unless_closed(written: std::io::Result<()>) -> std::io::Result<bool> {
     }
 }
 
-/// Plain columns, without rules: the same on a terminal and in a pipe.
+/// Creates a table of plain columns without borders. It looks the same on a terminal and in a pipe.
 pub fn table(header: &[&str]) -> Table {
     let mut table = comfy_table::Table::new();
     table.load_style(comfy_table::presets::NOTHING).set_header(header.iter().copied());

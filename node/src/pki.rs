@@ -1,7 +1,8 @@
 //! The cluster's own certificates: a CA created by `meridian init`, and one certificate for each node.
 //!
-//! A node's certificate has the name `NODE.DC.meridian`; peers check that it is the name of the node that they want to
-//! reach, so the address may belong to a proxy. The CA's key stays in the cluster directory, for later nodes.
+//! A node's certificate has the name `NODE.DC.meridian`. A peer compares this name with the node that it wants to
+//! reach, and does not check the address. So the address may belong to a proxy. The CA's key stays in the cluster
+//! directory, to issue certificates for nodes that are added later.
 
 use anyhow::{Context, Result};
 use jiff::ToSpan;
@@ -15,7 +16,7 @@ use rcgen::{
 
 /// Years for which certificates are valid. `meridian secrets rotate certificates` renews them.
 const VALID_YEARS: i32 = 10;
-/// The same in days.
+/// `VALID_YEARS` in days.
 pub const VALID_DAYS: u32 = 3652;
 
 pub struct Authority {
@@ -66,14 +67,14 @@ impl Authority {
         Ok(NodeCertificate { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 
-    /// The identity of one node, for both ends of a connection.
+    /// Issues the key and the certificate of one node. The node uses them both as a TLS server and as a TLS client.
     pub fn issue(&self, node: &NodeName, datacenter: &DatacenterName) -> Result<NodeCertificate> {
         let key = KeyPair::generate().context("make a node's key")?;
         let certificate_pem = self.sign(node, datacenter, key.public_key_raw().to_vec(), VALID_DAYS)?;
         Ok(NodeCertificate { certificate_pem, key_pem: key.serialize_pem() })
     }
 
-    /// The certificate of a node for a key that the node has made: `public_key` is a point of the curve P-256.
+    /// Issues a certificate for a key that the node has generated itself. `public_key` is a point on the curve P-256.
     pub fn sign(
         &self,
         node: &NodeName,
@@ -107,8 +108,8 @@ impl PublicKeyData for NodeKey {
     }
 }
 
-/// The parameters of a cluster's CA. Its distinguished name must not change, because certificates name their issuer by
-/// it.
+/// The parameters of a cluster's CA. Its distinguished name must not change, because certificates identify their issuer
+/// by this name.
 fn params(cluster_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(&format!("meridian cluster {cluster_name}"));

@@ -1,7 +1,7 @@
 //! Protects a node's data from other users of its machine: objects are unencrypted on the disk, unless their bucket
 //! encrypts them.
 //!
-//! All files are private to their owner because of the process's umask, whatever creates them, RocksDB included. The
+//! The umask of the process makes every new file private to its owner, including the files that RocksDB creates. The
 //! permissions of older data directories are tightened when a node starts.
 
 use std::io;
@@ -18,7 +18,8 @@ pub fn restrict_new_files() {
     rustix::process::umask(Mode::from_raw_mode(OTHERS));
 }
 
-/// `tighten` for a node's data. `meta` and `volumes` may be symbolic links to other disks.
+/// Applies `tighten` to a node's data directory. Also follows `meta` and `volumes` if they are symbolic links, for
+/// example to other disks.
 pub fn tighten_data(data: &Path) {
     tighten(data);
     for part in ["meta", "volumes"].map(|name| data.join(name)).iter().filter(|part| part.is_symlink()) {

@@ -1,12 +1,12 @@
 //! Restarts the program within the same process, after a full disk has stopped a part of a node.
 //!
-//! RocksDB, raft and the hybrid clock can't continue after a write that found no space. Reopening them would require
-//! dropping everything that refers to them. `exec` is simpler: it ends every thread and closes every file at once. The
-//! process id, arguments and environment stay, so a supervisor notices nothing (ADR 0160).
+//! RocksDB, raft and the hybrid clock can't continue after a write has failed because the disk was full. Reopening them
+//! would require dropping everything that refers to them. `exec` is simpler: it ends every thread and closes every file
+//! at once. The process id, arguments and environment stay, so a supervisor notices nothing (ADR 0160).
 //!
-//! Invariants: only a full disk causes a restart, because a failed disk must be checked first (failed-sync-is-final). A
-//! restart happens only when there is free space again. Two restarts are at least `INTERVAL_MIN` apart. A signal to
-//! stop ends the process even during a restart.
+//! Invariants: only a full disk causes a restart, because after any other disk error the disk must be checked first
+//! (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at least
+//! `INTERVAL_MIN` apart. A signal to stop ends the process even during a restart.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -29,7 +29,7 @@ const FREE_BYTES_MIN: u64 = BALLAST_BYTES * 3 / 4;
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How often the disk is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest that the rest of a node may take to stop.
+/// How long a restart waits for the parts of a node that are still running to stop.
 const STOP_MAX: Duration = Duration::from_secs(15);
 
 /// The disks of this process's nodes.
@@ -84,7 +84,7 @@ impl Restart {
 }
 
 /// Stops the nodes and starts the program again. Returns only if that fails, or if the process has received a signal to
-/// stop, which the `exec` would lose.
+/// stop. In that case there is no restart, because `exec` would lose the signal.
 ///
 /// # Errors
 /// When the program can't be started.

@@ -1,8 +1,8 @@
 //! A running node. Its subsystems start in four phases: storage, consensus, replication and client ports. They stop in
 //! the reverse order.
 //!
-//! Invariants: nothing is served before this start is counted and registered, so that a disk restored from an old copy
-//! is detected (rollback-detected). Ports are bound before anything is started.
+//! Invariants: the node serves nothing until it has incremented its boot counter and registered the new value, so that
+//! a disk restored from an old copy is detected (rollback-detected). Ports are bound before anything is started.
 
 mod clients;
 mod consensus;
@@ -56,7 +56,7 @@ impl ProcessMemory {
     }
 }
 
-/// One node of a cluster, serving.
+/// A node of a cluster that has been started.
 pub struct RunningNode {
     view: Arc<View>,
     replication: Replication,
@@ -115,14 +115,14 @@ impl RunningNode {
         self.storage.stopped_by_full_disk()
     }
 
-    /// From now on the node reports "not ready" and still serves. Returns for how long it should stay in this state
-    /// before `stop`.
+    /// Makes the node report "not ready" while it continues to serve requests. Returns how long the node should stay in
+    /// this state before `stop`.
     pub fn announce_stop(&self) -> Duration {
         self.view.stopping.store(true, Ordering::Relaxed);
         Duration::from_millis(self.view.config.timing.stop_notice_ms)
     }
 
-    /// Lets requests in flight end, then stops every subsystem.
+    /// Waits for requests in flight to finish, then stops every subsystem.
     pub async fn stop(self) {
         // Transfer leadership while this node still serves, so that writes continue elsewhere without an election
         // delay.

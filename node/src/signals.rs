@@ -29,7 +29,7 @@ impl StopSignals {
         }
     }
 
-    /// Whether a signal has arrived since the last one that was received. Takes up to `DELIVERY_MAX`.
+    /// Whether a signal has arrived that no earlier call has reported. Waits up to `DELIVERY_MAX`.
     pub async fn was_received(&mut self) -> bool {
         tokio::time::timeout(DELIVERY_MAX, self.received()).await.is_ok()
     }

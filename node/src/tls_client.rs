@@ -1,4 +1,5 @@
-//! The HTTP client of the command line: plain, or over TLS with the CA certificate from the ready file or `--ca-file`.
+//! The HTTP client of the command line. It uses plain HTTP, or TLS with the CA certificate from the ready file or
+//! `--ca-file`.
 //!
 //! Invariant: only the given CAs are trusted, not the system's trust store.
 
@@ -67,7 +68,7 @@ pub fn tls_config(endpoint: &str, ca_pem: Option<&str>) -> Result<ClientConfig> 
     Ok(config)
 }
 
-/// The text of `--ca-file`.
+/// Reads the file that `--ca-file` specifies.
 ///
 /// # Errors
 /// When it can't be read.

@@ -1,11 +1,11 @@
-//! The tracer of a node, from its configuration.
+//! Creates the tracer of a node from its configuration.
 
 use anyhow::Result;
 use meridian_traces::{Tracer, TracesConfig};
 
 use crate::config::NodeConfig;
 
-/// A tracer that does nothing if the configuration names no receiver.
+/// Starts the tracer. If no receiver of traces is configured, the tracer does nothing.
 ///
 /// # Errors
 /// The receiver's address or CA certificates can't be used.

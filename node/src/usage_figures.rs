@@ -12,8 +12,8 @@ use meridian_rest::NodeMetrics;
 use meridian_types::{BucketId, PartitionId};
 use metrics::Label;
 
-/// The maximum number of buckets that get their own series, in order of their names. All further buckets are summed up
-/// under the label `OTHERS`.
+/// The maximum number of buckets that get their own series. They are chosen in the order of their names. All further
+/// buckets are summed up under the label `OTHERS`.
 const BUCKETS_SHOWN_MAX: usize = 500;
 /// The label for the sum of the remaining buckets. It is not a valid bucket name, so it can't collide with one.
 const OTHERS: &str = "*";

@@ -1,7 +1,7 @@
-//! The users of the cluster: the administrator that `meridian init` created, whose keys are in each node's secrets, and
-//! the users of the catalog.
+//! The users of the cluster. The administrator is created by `meridian init`, and its keys are in each node's secrets.
+//! All other users are stored in the catalog.
 //!
-//! Invariants: the administrator's keys work before there is a catalog, and no user can have the same keys.
+//! Invariants: the administrator's keys work before there is a catalog, and no other user can have the same access key.
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
 //! The version of this program, with the commit that it was built from.
 //!
-//! `make release` and `make dist` pass the commit as `MERIDIAN_COMMIT`. Other builds do not, because each commit would
-//! then compile this crate again.
+//! `make release` and `make dist` pass the commit as `MERIDIAN_COMMIT`. Other builds do not, because this crate would
+//! then be recompiled after each commit.
 
 use std::sync::LazyLock;
 
-/// The first digits of the commit, followed by `+changes` if the sources differed from it.
+/// The abbreviated commit hash, followed by `+changes` if the sources had uncommitted changes.
 pub const COMMIT: Option<&str> = option_env!("MERIDIAN_COMMIT");
 
 /// What `meridian --version` prints after the name.

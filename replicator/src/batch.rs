@@ -1,8 +1,9 @@
 //! A pulled batch of log entries, and the check that it must pass before a cursor moves over it (rollback-detected,
 //! entry-never-skipped).
 //!
-//! The same check runs before a batch is proposed (a bad batch holds its stream) and inside `apply` (a late or
-//! duplicate batch is ignored). This module applies nothing and does not interpret mutations.
+//! The same check runs twice. It runs before a batch is proposed, where an invalid batch stops (*holds*) its stream. It
+//! runs again in the partition's `apply`, which ignores a late or duplicate batch. This module applies nothing and does
+//! not interpret mutations.
 //!
 //! Invariants: no entry is skipped; a checked batch yields exactly one cursor, the one after all its entries; the
 //! result depends on the cursor and the batch alone, so the check may run inside a state machine.
@@ -13,8 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Cursor, LogEntry, LogHead, OriginCursor};
 
-/// The largest total size of entries accepted in one batch. A source that stops once it has passed `LOG_BATCH_SIZE_MAX`
-/// may exceed it by one entry, and an entry is only slightly larger than its mutation.
+/// The largest total size of entries accepted in one batch. A source stops adding entries once a batch has passed
+/// `LOG_BATCH_SIZE_MAX`, so a batch may exceed that limit by one entry. An entry is only slightly larger than its
+/// mutation.
 const BATCH_SIZE_ACCEPTED_MAX: usize = limits::LOG_BATCH_SIZE_MAX + limits::MUTATION_SIZE_MAX + (1 << 16);
 
 /// Entries of one origin's log of one partition, as pulled from `source` (the origin itself, or a relay).
@@ -26,8 +28,9 @@ pub struct Batch {
     pub after: LogPosition,
     /// Encoded `LogEntry` records, in log order. Empty when only the closed timestamp has advanced.
     pub entries: Vec<Bytes>,
-    /// Everything stamped at or below it is in `entries` or before. It is the log's closed timestamp when the batch
-    /// reaches the head, otherwise the last entry's own timestamp (see `Batch::new`).
+    /// Every entry stamped at or below this timestamp is in `entries` or earlier in the log. If the batch reaches the
+    /// head of the log, this is the log's closed timestamp. Otherwise it is the timestamp of the batch's last entry
+    /// (see `Batch::new`).
     pub closed: Timestamp,
 }
 
@@ -79,9 +82,9 @@ impl BatchError {
 }
 
 impl Batch {
-    /// A batch for a peer whose cursor is `after`. `entries` are those that follow it, read from the same snapshot as
-    /// `head`, the end of that log. If the entries reach the head, `closed` is the head's closed timestamp. Otherwise
-    /// it is the timestamp of the last entry.
+    /// Creates a batch for a peer whose cursor is `after`. `entries` are the entries that follow this cursor, and
+    /// `head` is the end of the log. Both must be read from the same snapshot. If the entries reach the head, `closed`
+    /// is the head's closed timestamp. Otherwise it is the timestamp of the last entry.
     ///
     /// # Errors
     /// The last entry does not decode: this log is damaged.
@@ -106,8 +109,9 @@ impl Batch {
     }
 }
 
-/// Checks that `batch` follows `cursor` exactly: its origin, its first position with its hash, dense sequences,
-/// incarnations that never decrease, and stamps above everything that was closed before.
+/// Checks that `batch` follows `cursor` exactly. The batch must start at the cursor's origin, position and hash. Its
+/// sequence numbers must have no gaps, and its incarnations must never decrease. Each stamp must be above the previous
+/// stamp and above the cursor's `applied_through`.
 ///
 /// # Errors
 /// The first check that fails. `BatchError::is_not_next` distinguishes a late batch from a bad one.
@@ -126,8 +130,8 @@ pub fn check_batch(cursor: &Cursor, batch: &Batch) -> Result<CheckedBatch, Batch
     Ok(CheckedBatch { entries, cursor: reached })
 }
 
-/// entry-never-skipped: a batch names its first position and is ignored unless that is the cursor. rollback-detected:
-/// the same sequence number with another hash belongs to a different history.
+/// Checks that the position after which a batch starts is the cursor (entry-never-skipped). If the sequence number is
+/// the same but the hash differs, the batch belongs to a different history (rollback-detected).
 fn check_start(cursor: &LogPosition, after: &LogPosition) -> Result<(), BatchError> {
     let origin = cursor.origin;
     if after.origin != origin {

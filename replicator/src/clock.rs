@@ -2,18 +2,18 @@
 //! stamps-below-durable-bound).
 //!
 //! The hlc-gen crate, in its manual mode, is the underlying counter. The guard adds four things. It keeps an upper
-//! bound that is persisted in advance, so that stamps never decrease over a restart. It carries into the milliseconds
-//! when the logical bits run out. It limits how far another datacenter's clock may advance this one. And it refuses to
-//! stamp when the wall clock can't be trusted. The guard reads no clock and writes no file: the shell passes in `wall`
-//! (of which only the milliseconds count) and persists the bound.
+//! bound that is persisted in advance, so that stamps never decrease over a restart. When the logical counter of a
+//! timestamp overflows, it advances the millisecond part. It limits how far another datacenter's clock may advance this
+//! one. And it refuses to stamp when the wall clock can't be trusted. The guard reads no clock and writes no file: the
+//! shell passes in `wall` (of which only the milliseconds count) and persists the bound.
 //!
 //! ```text
 //!   ≤ last ──────── next stamp ──────── bound (durable) ──────── wall + skew/2 (most that may become durable)
 //! ```
 //!
 //! Invariants:
-//! - Stamps increase strictly, also over a restart: an earlier boot issued none above its durable bound, and this one
-//!   issues none at or below it.
+//! - Stamps increase strictly, even across a restart. An earlier boot issued no stamp above its durable bound, and the
+//!   current boot issues only stamps above that bound.
 //! - No stamp is above the durable bound, and the bound is at most `skew_ms_max`/2 ahead of the wall clock that it was
 //!   computed from. So a wall clock that jumps to the year 2100 is detected before it reaches a stamp.
 //! - A remote stamp further ahead than `skew_ms_max` changes nothing.
@@ -28,18 +28,20 @@ const CLOCK_END: Timestamp = Timestamp::from_unix_ms((1 << 42) - 1);
 /// The greatest value of the logical bits.
 const LOGICAL_MAX: u32 = (1 << Timestamp::LOGICAL_BITS) - 1;
 
-/// With fewer peers than this, their clocks can't show which clock is wrong (ADR 0007).
+/// The minimum number of peers needed to decide that the local clock is wrong. A disagreement with a single peer does
+/// not show which of the two clocks is wrong (ADR 0007).
 pub const PEERS_TO_JUDGE_MIN: usize = 2;
 
 /// How fast the remembered offset between wall and monotonic clock follows small corrections, in milliseconds per
-/// second of monotonic time: steps of an NTP client are absorbed within minutes, a jump is not.
+/// second of monotonic time. The small steps of an NTP client are absorbed within minutes. A step larger than
+/// `skew_ms_max` counts as a jump and is not absorbed.
 const BASELINE_SLIDE_MS_PER_S: i64 = 1;
 
 /// The limits of the clock guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockConfig {
-    /// A remote stamp further ahead of the wall clock than this is not merged. The persisted bound is at most half of
-    /// it ahead.
+    /// A remote stamp further ahead of the wall clock than this is not merged. The persisted bound is ahead of the wall
+    /// clock by at most half of this value.
     pub skew_ms_max: u64,
 }
 
@@ -63,8 +65,8 @@ impl ClockConfig {
 /// Why no stamp was issued, or a remote one was not merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ClockError {
-    /// The next stamp is above the persisted bound. `bound` is the smallest bound that allows it. After `wait_ms` (0:
-    /// now) `bound_wanted` returns a bound to persist.
+    /// The next stamp is above the persisted bound. `bound` is the smallest bound that allows it. After `wait_ms`
+    /// milliseconds, or immediately if that is 0, `bound_wanted` returns a new bound to persist.
     #[error("the next stamp needs a persisted bound of {bound}, which may be written in {wait_ms} ms")]
     WaitForBound { bound: Timestamp, wait_ms: u64 },
     /// An earlier boot may have stamped up to `until`: the caller waits for the wall clock to pass it.
@@ -100,7 +102,7 @@ pub struct ClockGuard<P: Plant = Sound> {
     peers_disagree: Option<ClockError>,
 }
 
-/// The expected difference wall − monotonic.
+/// The expected difference between the wall clock and the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct Baseline {
     offset_ms: i64,
@@ -158,7 +160,8 @@ impl<P: Plant> ClockGuard<P> {
         Ok(stamp)
     }
 
-    /// Merges a stamp of the local datacenter: an applied entry or a chunk (stamps-only-rise, closed-before-watermark).
+    /// Advances the clock to a stamp of the local datacenter, such as the stamp of an applied entry or of a chunk
+    /// (stamps-only-rise, closed-before-watermark).
     pub fn observe(&mut self, seen: Timestamp) {
         if seen > self.last() {
             self.raise(seen);
@@ -187,9 +190,9 @@ impl<P: Plant> ClockGuard<P> {
         if ahead_ms > self.config.skew_ms_max { Err(ClockError::Skewed { remote, ahead_ms }) } else { Ok(()) }
     }
 
-    /// The bound to persist now, if any; call `bound_persisted` when it is durable. It is at most `skew_ms_max`/2 ahead
-    /// of `wall` (stamps-below-durable-bound), and is requested before the old one is used up, so that stamps seldom
-    /// wait.
+    /// Returns the bound to persist now, if a new one is needed. Call `bound_persisted` when it is durable. The bound
+    /// is at most `skew_ms_max`/2 ahead of `wall` (stamps-below-durable-bound). A new bound is requested before the
+    /// clock reaches the old one, so that stamps seldom wait.
     pub fn bound_wanted(&self, wall: Timestamp) -> Option<Timestamp> {
         if self.check_belief().is_err() {
             return None; // a wall clock that can't be trusted must not move durable state
@@ -219,8 +222,8 @@ impl<P: Plant> ClockGuard<P> {
     /// stamp, because the bound was computed from the wall clock before the jump.
     ///
     /// # Errors
-    /// `WallClockJumped`: `next` refuses until the wall clock is back, most peers agree with it (`check_peers`), or the
-    /// process restarts.
+    /// `WallClockJumped`: `next` refuses to stamp until the wall clock returns to the expected time, most peers agree
+    /// with it (`check_peers`), or the process restarts.
     pub fn check_wall(&mut self, wall: Timestamp, monotonic_ms: u64) -> Result<(), ClockError> {
         let offset_ms = signed_ms(wall.unix_ms()).saturating_sub(signed_ms(monotonic_ms));
         let baseline = self.baseline.get_or_insert(Baseline { offset_ms, slid_at_ms: monotonic_ms });
@@ -237,17 +240,19 @@ impl<P: Plant> ClockGuard<P> {
         Ok(())
     }
 
-    /// Compares the wall clock with those of the peers. The arguments are their clock minus ours in milliseconds, one
-    /// value for each peer that responded recently: `siblings_ms` for the local datacenter, `others_ms` for the others.
-    /// When most of them agree with this clock, `WallClockJumped` is cleared too: the jump was a correction, and one
-    /// agreeing peer is enough to show it (`clocks-need-a-witness`).
+    /// Compares the wall clock with those of the peers. Each value in the arguments is a peer's clock minus the local
+    /// clock, in milliseconds, for a peer that responded recently. `siblings_ms` covers the peers in the local
+    /// datacenter, and `others_ms` the peers in other datacenters. When most peers agree with this clock, the jump that
+    /// caused a `WallClockJumped` was a correction, so that error is cleared too. If only one peer responds, its
+    /// agreement is enough (`clocks-need-a-witness`).
     ///
     /// A single peer that disagrees shows only that one of two clocks is wrong. If that peer is in another datacenter,
-    /// this node continues, because `observe_remote` protects the peer from its stamps. Stamps within a datacenter are
-    /// merged unchecked, so there the node whose clock is ahead stops stamping.
+    /// this node continues, because the peer's `observe_remote` rejects stamps that are too far ahead. Within a
+    /// datacenter, stamps are merged without that check. So if the peer is in the same datacenter, the node whose clock
+    /// is ahead stops stamping.
     ///
     /// # Errors
-    /// `PeersDisagree`: `next` refuses until a later call finds otherwise.
+    /// `PeersDisagree`: `next` refuses to stamp until a later call of this function clears the error.
     pub fn check_peers(&mut self, siblings_ms: &[i64], others_ms: &[i64]) -> Result<(), ClockError> {
         let mut sorted = [siblings_ms, others_ms].concat();
         sorted.sort_unstable();
@@ -279,8 +284,8 @@ impl<P: Plant> ClockGuard<P> {
         }
     }
 
-    /// The next stamp: the wall clock, or the successor of the last stamp (stamps-only-rise), which carries into the
-    /// milliseconds when the logical bits are full.
+    /// The next stamp: the wall clock or the successor of the last stamp, whichever is greater (stamps-only-rise). If
+    /// the logical bits are full, the successor is in the next millisecond.
     fn candidate(&self, wall: Timestamp) -> Timestamp {
         self.last().next().max(floor_ms(wall))
     }
@@ -290,6 +295,8 @@ impl<P: Plant> ClockGuard<P> {
         floor_ms(wall).plus_ms(self.config.bound_ahead_ms()).min(CLOCK_END)
     }
 
+    /// Checks whether the wall clock is currently trusted.
+    ///
     /// # Errors
     /// `WallClockJumped` or `PeersDisagree`, while one of them makes `next` refuse.
     pub fn check_belief(&self) -> Result<(), ClockError> {
@@ -312,8 +319,9 @@ impl<P: Plant> ClockGuard<P> {
         }
     }
 
-    /// Sets the generator to exactly `to`, which is above `last`. hlc-gen has no setter: a timestamp with empty logical
-    /// bits is set by a tick of its clock, any other one by an update with its predecessor.
+    /// Sets the generator to exactly `to`, which is above `last`. hlc-gen has no setter. If the logical bits of `to`
+    /// are zero, this sets the generator's manual clock and generates a timestamp. Otherwise it updates the generator
+    /// with the predecessor of `to`, which the generator then increments.
     fn raise(&mut self, to: Timestamp) {
         assert!(to > self.last(), "the clock must only move forward");
         if floor_ms(to) > CLOCK_END {
@@ -338,7 +346,7 @@ fn floor_ms(timestamp: Timestamp) -> Timestamp {
     Timestamp::from_raw(timestamp.raw() & !u64::from(LOGICAL_MAX))
 }
 
-/// The first timestamp of a millisecond that is at or above `timestamp`.
+/// Rounds `timestamp` up to a whole millisecond.
 fn ceil_ms(timestamp: Timestamp) -> Timestamp {
     let floor = floor_ms(timestamp);
     if floor == timestamp { floor } else { floor.plus_ms(1) }

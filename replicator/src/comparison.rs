@@ -20,7 +20,8 @@ const DIVISIONS: usize = 16;
 /// What one datacenter had applied in a partition when its rows were read.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ReplicaPosition {
-    /// Everything that a datacenter has stamped at or below this is applied. The map includes the local datacenter.
+    /// For each origin datacenter, the timestamp up to which all of its writes are applied. The map includes the local
+    /// datacenter.
     pub applied: BTreeMap<DatacenterId, Timestamp>,
     /// Tombstones at or below this may be removed: every member has them.
     pub settled: Timestamp,
@@ -32,9 +33,9 @@ impl ReplicaPosition {
         self.applied.get(&stamp.datacenter).is_some_and(|through| stamp.timestamp <= *through)
     }
 
-    /// Whether this datacenter has applied all deletes whose tombstones `other` may have removed. The position of a
-    /// forgotten datacenter stays below the settled time forever. So each origin is checked only as far as `other` has
-    /// applied its log.
+    /// Whether this datacenter has applied all deletes whose tombstones `other` may have removed. Each origin is
+    /// checked up to the settled time of `other`, but no further than `other` has applied that origin's log. The second
+    /// limit is needed because the position of a forgotten datacenter stays below the settled time forever.
     pub fn has_settled_of(&self, other: &Self) -> bool {
         let is_applied = |(origin, through): (&DatacenterId, &Timestamp)| {
             self.applied.get(origin).copied().unwrap_or(Timestamp::ZERO) >= *through.min(&other.settled)
@@ -65,13 +66,13 @@ impl ComparisonPoint {
         }
     }
 
-    /// Whether both have applied the write with this stamp.
+    /// Whether both datacenters have applied the write with this stamp.
     pub fn includes(&self, stamp: Stamp) -> bool {
         self.applied.get(&stamp.datacenter).is_some_and(|through| stamp.timestamp <= *through)
     }
 
-    /// Whether both still have a tombstone with this stamp. A tombstone at or below the settled time may already be
-    /// removed on one side.
+    /// Whether a tombstone with this stamp is too recent to have been removed in either datacenter. A tombstone at or
+    /// below the settled time may already be removed on one side.
     pub fn keeps_tombstone(&self, stamp: Stamp) -> bool {
         stamp.timestamp > self.settled
     }
@@ -99,7 +100,7 @@ impl Fingerprint {
     }
 }
 
-/// The keys from `start` on and below `end`.
+/// The keys from `start` (inclusive) to `end` (exclusive).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
     pub start: Vec<u8>,
@@ -111,8 +112,9 @@ impl KeyRange {
         self.start.as_slice() <= key && key < self.end.as_slice()
     }
 
-    /// Divides the range so that each part has about the same number of `keys`. These are the sorted keys of one
-    /// datacenter's rows in the range. `None`: there are few enough to list them.
+    /// Divides the range so that each part has about the same number of `keys`. `keys` are the sorted keys of one
+    /// datacenter's rows in the range. Returns `None` if there are at most `ROWS_LISTED_MAX` keys; the rows are then
+    /// listed instead.
     pub fn divide(&self, keys: &[Vec<u8>]) -> Option<Vec<KeyRange>> {
         if keys.len() <= ROWS_LISTED_MAX {
             return None;
@@ -149,7 +151,8 @@ mod tests {
         assert!(point.includes(stamp(80, 1)) && point.includes(stamp(50, 2)) && point.includes(stamp(7, 3)));
         assert!(!point.includes(stamp(81, 1)) && !point.includes(stamp(51, 2)) && !point.includes(stamp(1, 4)));
         assert!(point.keeps_tombstone(stamp(7, 1)) && !point.keeps_tombstone(stamp(6, 1)));
-        // An unreachable datacenter does not count if both sides have applied the same part of its log.
+        // Datacenter 3 is far behind, but it does not lower `since`, because both sides have applied the same part of
+        // its log.
         assert_eq!(point.since(), Timestamp::from_raw(50));
         assert_eq!(ComparisonPoint::between(&one, &one).since(), Timestamp::MAX);
     }

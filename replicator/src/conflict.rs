@@ -1,9 +1,9 @@
 //! Conflict resolution: of two mutations the one with the greater stamp wins in every datacenter. Also decides whether
 //! the two were concurrent.
 //!
-//! It does not merge rows; the index does, with these results. Invariants: `precedence` is a total order on stamps, so
-//! every datacenter picks the same winner; concurrency is read from cursors, never from stamps
-//! (concurrency-without-clocks).
+//! This module does not merge rows. The index merges them, using the results of these functions. Invariants:
+//! `precedence` is a total order on stamps, so every datacenter picks the same winner; concurrency is read from
+//! cursors, never from stamps (concurrency-without-clocks).
 
 use std::cmp::Ordering;
 
@@ -33,10 +33,10 @@ pub fn precedence(plant: impl Plant, existing: Stamp, incoming: Stamp) -> Preced
     }
 }
 
-/// Whether the losing mutation was unknown at the winner's origin when the winner was applied there
-/// (concurrency-without-clocks).
+/// Whether two mutations were concurrent. They were if the winner's origin had not yet applied the loser when it
+/// applied the winner (concurrency-without-clocks).
 ///
-/// `winner_cursors` are the cursors that the winner carries, `loser` is the position of the loser in the log of
+/// `winner_cursors` are the cursors in the winner's log entry. `loser` is the position of the loser in the log of
 /// `loser_origin`. Two mutations of one origin are never concurrent; call this only for two different origins, because
 /// a mutation's cursor vector need not include its own origin.
 pub fn is_concurrent(winner_cursors: &CursorVector, loser_origin: DatacenterId, loser: OriginCursor) -> bool {

@@ -12,14 +12,15 @@
 //!      merged
 //! ```
 //!
-//! Step 1 comes first because of tombstones: a member that still relies on this datacenter's earlier reports, or that
-//! does not know it yet, may drop the tombstone of a key that is in the copied state. The key would then reappear
-//! permanently (silent-member-counts-zero). A datacenter that has kept its state skips step 1, because its reported
-//! positions are still correct.
+//! Step 1 comes first because of tombstones. A member drops a tombstone once all members that it knows have reported
+//! that they have it. A member may not know this datacenter yet, or may still rely on reports from before this
+//! datacenter lost its state. Such a member could drop the tombstone of a key that is in the copied rows, and the key
+//! would then reappear permanently (silent-member-counts-zero). A datacenter that has kept its state skips step 1,
+//! because its reported positions are still correct.
 //!
-//! Invariants: no part is read before all members have confirmed; the cursors move only after the last part; each
-//! requested part follows the last committed one, whichever member it comes from; after a failure the copy moves on to
-//! the next member, and the failure is shown until there is progress.
+//! Invariants: no part is read before all members have confirmed step 1; the cursors move only after the last part;
+//! each requested part follows the last committed one, whichever member it comes from; after a failure the copy moves
+//! on to the next member, and the failure is shown until there is progress.
 
 use std::collections::BTreeSet;
 
@@ -34,13 +35,14 @@ const BACKOFF_MS_MAX: u64 = 3_000;
 /// The committed progress of a partition's copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopyStage {
-    /// Rows through this key are merged; empty before the first part.
+    /// The rows up to and including the key `after` are merged. `after` is empty before the first part.
     Rows {
         after: Bytes,
     },
     /// All rows are merged.
     Merged,
-    /// The cursors have moved.
+    /// The cursors have moved to the log positions that the copied rows cover. If this datacenter's own log was lost,
+    /// it is recovered in this stage.
     Logs,
     Done,
 }
@@ -48,7 +50,8 @@ pub enum CopyStage {
 /// What a copy needs in addition to the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyNeeds {
-    /// The members assume that this datacenter has more data than it does: it is new to them, or has lost its state.
+    /// Step 1 is needed, because this datacenter is new to the other members or has lost its state. Without that step,
+    /// they would not keep the tombstones that it needs.
     pub to_be_counted: bool,
     /// This datacenter's own log was lost.
     pub own_log: bool,
@@ -92,9 +95,10 @@ pub enum CopyEvent {
 pub enum CopyEffect {
     /// Requests that the member count this datacenter as having nothing, on all of its nodes.
     RequestCount { member: DatacenterId },
-    /// Reads the rows after the key `after` and merges them. `view` is a view that the member already holds, or `None`.
+    /// Reads the rows after the key `after` and merges them. `view` is the id of a snapshot that the member `from`
+    /// already holds. With `None`, the member opens a new one.
     CopyPart { from: DatacenterId, view: Option<u64>, after: Bytes },
-    /// Commits the end of this stage: after `Merged` it moves the cursors, and after `Logs` it ends the copy.
+    /// Commits the end of `stage`. The end of `Merged` moves the cursors, and the end of `Logs` completes the copy.
     EndStage { stage: CopyStage },
     /// Pulls the entries of this datacenter's own log that the member has.
     TakeBack { member: DatacenterId },
@@ -153,7 +157,7 @@ impl<P: Plant> PartitionCopy<P> {
         }
     }
 
-    /// From now on the cluster has these other members.
+    /// Replaces the list of the other members.
     pub fn set_members(&mut self, members: Vec<DatacenterId>) {
         self.members = members;
     }
@@ -180,7 +184,7 @@ impl<P: Plant> PartitionCopy<P> {
         self.go_on(effects);
     }
 
-    /// What the copy waits for; `None` while it makes progress.
+    /// Why the copy is stalled; `None` while it makes progress.
     pub fn problem(&self) -> Option<&str> {
         self.problem.as_deref()
     }

@@ -1,5 +1,6 @@
 //! Cursors: how far one datacenter has durably applied another's log of a partition. Each mutation carries a vector of
-//! them, so that concurrency is known and never inferred from stamps (concurrency-without-clocks).
+//! them, which shows exactly which other mutations its origin had applied. So concurrency never has to be inferred from
+//! stamps (concurrency-without-clocks).
 //!
 //! `check_batch`, not this module, checks whether a cursor may advance. Invariants: a vector is sorted by datacenter,
 //! and has no duplicates and no zero cursors, even after decoding. So equal vectors have equal bytes. `advance` never
@@ -71,7 +72,7 @@ impl CursorVector {
         Self(Vec::new())
     }
 
-    /// The cursor for `origin`; `OriginCursor::ZERO` when nothing of it has been applied.
+    /// The cursor for `origin`; `OriginCursor::ZERO` when no entry of its log has been applied.
     pub fn get(&self, origin: DatacenterId) -> OriginCursor {
         match self.find(origin) {
             Ok(found) => self.0[found].1,
@@ -90,12 +91,12 @@ impl CursorVector {
         true
     }
 
-    /// All datacenters above zero, ordered by id.
+    /// All datacenters with a nonzero cursor, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = (DatacenterId, OriginCursor)> + '_ {
         self.0.iter().copied()
     }
 
-    /// The number of datacenters above zero.
+    /// The number of datacenters with a nonzero cursor.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -110,7 +111,7 @@ impl CursorVector {
 }
 
 impl FromIterator<(DatacenterId, OriginCursor)> for CursorVector {
-    /// The greatest cursor of each datacenter.
+    /// If a datacenter occurs more than once, its greatest cursor is kept.
     fn from_iter<I: IntoIterator<Item = (DatacenterId, OriginCursor)>>(cursors: I) -> Self {
         let mut vector = Self::new();
         for (origin, cursor) in cursors {

@@ -13,20 +13,22 @@
 //!            └────────────── Wait ◀── refused or failed          Commit, now and then
 //! ```
 //!
-//! A receiver that does not respond, or that reports an error of its own, is tried again for as long as the log keeps
-//! the events. A receiver that refuses a request gets the events one by one. An event that it refuses `REFUSALS_MAX`
-//! times is skipped and counted, so that it does not block all later events. Events are read again for each attempt, so
-//! that an unreachable receiver costs no memory, and the log may remove entries that it has kept for too long.
+//! A receiver that does not respond, or that reports an internal error, is tried again for as long as the log keeps the
+//! events. If a receiver refuses a request, the events of that request are resent one by one. An event that it refuses
+//! `REFUSALS_MAX` times is skipped and counted, so that it does not block all later events. Events are read again for
+//! each attempt, so that an unreachable receiver costs no memory, and the log may remove entries that it has kept for
+//! too long.
 //!
 //! Invariants: the progress passes an event only when it was accepted or skipped; requests are sent in the order of the
-//! log, and the next one only after the response to the last one, so that the events of a key arrive in order.
+//! log, and each request is sent only after the response to the previous one, so that the events of a key arrive in
+//! order.
 
 use meridian_types::{Plant, Planted, Sound};
 use serde::{Deserialize, Serialize};
 
 use crate::OriginCursor;
 
-/// Most events in one request.
+/// The maximum number of events in one request.
 pub const EVENTS_IN_REQUEST_MAX: usize = 100;
 /// An event is skipped after this many refusals.
 pub const REFUSALS_MAX: u32 = 8;
@@ -54,7 +56,7 @@ pub struct DeliveryProgress {
 }
 
 impl DeliveryProgress {
-    /// The progress of a webhook that receives the events after a position.
+    /// The initial progress of a webhook that is to receive the events after `through`.
     pub fn starting(through: OriginCursor) -> Self {
         Self { through, ..Self::default() }
     }
@@ -76,8 +78,9 @@ pub enum DeliveryEvent {
     /// The delivery begins, the time of a `Wait` has come, or the log has new entries.
     Tick,
     /// The log was read from `after` (exclusive) up to `through`, and this range has the given number of events for the
-    /// webhook. `after` is the requested position, or that of the last removed entry if `missed` entries after the
-    /// requested position were removed. If there is nothing new, `after` equals `through`.
+    /// webhook. Normally `after` is the requested position and `missed` is zero. If entries after the requested
+    /// position have already been removed from the log, `missed` is their number, and `after` is the position of the
+    /// last of them. If there is nothing new, `after` equals `through`.
     Read {
         after: OriginCursor,
         through: OriginCursor,
@@ -90,7 +93,7 @@ pub enum DeliveryEvent {
     Refused {
         reason: String,
     },
-    /// There was no response, or the receiver has a problem of its own.
+    /// There was no response, or the receiver reported an internal error.
     Failed {
         reason: String,
     },
@@ -112,7 +115,8 @@ pub enum DeliveryEffect {
     Commit {
         progress: DeliveryProgress,
     },
-    /// Returns `Tick` at this time. If `for_entries` is set, returns it earlier when the log has new entries.
+    /// Waits until `until_ms`, and then returns `Tick`. If `for_entries` is set, the wait also ends when the log has
+    /// new entries.
     Wait {
         until_ms: u64,
         for_entries: bool,
@@ -135,11 +139,12 @@ pub struct EventDelivery<P: Plant = Sound> {
     page: Option<Page>,
     /// The last read reached the end of the log.
     is_at_end: bool,
-    /// The end of a refused request: up to here events are sent one by one.
+    /// The log position at which the events of a refused request end. Events up to this position are sent one by one.
     single_through: Option<OriginCursor>,
     /// Failures and refusals since the last accepted request.
     failures: u32,
-    /// Refusals of the event that is next. While this is above zero, that event is sent in a request of its own.
+    /// How often the receiver has refused the next event. While this is above zero, that event is sent in a request of
+    /// its own.
     refusals: u32,
     retry_at_ms: u64,
     commit_at_ms: u64,

@@ -1,24 +1,25 @@
 //! What would be lost with a datacenter: everything of which it has the only complete copy.
 //!
-//! Computed from reports alone: a datacenter reports what it has acknowledged, and each destination reports what is
-//! complete there (status-from-destination). A datacenter that has lost its disks counts as having only the data that
-//! it reports as restored, so the others hold the only copies of its own writes too (`lost-disks-hold-nothing`).
+//! The figures are computed only from reports. A datacenter reports the writes that it has acknowledged, and each
+//! destination reports which of them it has completely (status-from-destination). A datacenter that has lost its disks
+//! counts as having only the data that it reports as restored. Until it has restored the rest, another datacenter may
+//! hold the only copy of its writes (`lost-disks-hold-nothing`).
 //!
-//! Invariants: all figures are upper bounds for the writes that any report mentions; a datacenter without a report has
-//! nothing. The reports of the other datacenters count too, because a destroyed datacenter has acknowledged more writes
-//! than it has reported.
+//! Invariants: all figures are upper bounds for the writes that any report mentions; a datacenter without a report
+//! counts as having nothing. A datacenter may have acknowledged more writes between its last report and its
+//! destruction. So its writes are also counted from the reports of the other datacenters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{DatacenterId, PartitionId, Plant, Planted, Sound};
 
-/// The last sequence of a log in each partition.
+/// For each partition, a sequence number in that partition's log.
 pub type Sequences = BTreeMap<PartitionId, u64>;
 
 /// A datacenter's own report.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HoldingReport {
-    /// The ends of its own logs.
+    /// The sequence number of the last entry in each of its own logs.
     pub heads: Sequences,
     /// Bytes of its own volumes that any other datacenter has to mirror: in total, and for each mirroring datacenter.
     pub volume_bytes: u64,
@@ -34,7 +35,8 @@ pub struct HoldingReport {
 /// The copy that a datacenter holds of another datacenter's data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HeldCopies {
-    /// `applied`: how far it has the rows. `durable`: how far it also has all bytes that it must mirror for them.
+    /// `applied` is the sequence number up to which the datacenter has the rows. `durable` is the sequence number up to
+    /// which it also has all bytes that it must mirror for these rows.
     pub applied: Sequences,
     pub durable: Sequences,
     pub mirrored_bytes: u64,
@@ -45,8 +47,9 @@ pub struct HeldCopies {
 pub struct RebuildReport {
     /// All rows are restored, and so is the datacenter's log.
     pub has_rows: bool,
-    /// Bytes of its volumes that are not restored yet, by the datacenters that mirror them. `None` while its volumes
-    /// are not registered again: all bytes that the other datacenters mirror may be missing here.
+    /// Bytes of its volumes that are not restored yet, grouped by the set of datacenters that mirror them. `None` until
+    /// its volumes are registered again. During that time, it may be missing all bytes that the other datacenters
+    /// mirror.
     pub missing: Option<BTreeMap<BTreeSet<DatacenterId>, u64>>,
 }
 
@@ -63,7 +66,8 @@ pub struct Exposed {
     pub returning_bytes: u64,
 }
 
-/// `own` is the report of the datacenter `id`, `others` are those of all other members.
+/// Computes what would be lost with the datacenter `id`. `own` is its report, and `others` are the reports of all other
+/// members.
 pub fn exposed(id: DatacenterId, own: &HoldingReport, others: &BTreeMap<DatacenterId, &HoldingReport>) -> Exposed {
     exposed_planted(Sound, id, own, others)
 }
@@ -88,7 +92,8 @@ pub fn exposed_planted<P: Plant>(
         if is_uniform { sequences.max() } else { sequences.min() }.unwrap_or(0)
     };
     let mut heads = own.heads.clone();
-    // The rows of a write may have arrived, without its bytes, since its datacenter last reported.
+    // A destination may have applied writes that are newer than the origin's last report, without having their bytes
+    // yet. Raise the heads so that these writes are counted too.
     let applied = copies.iter().flat_map(|(_, copies)| &copies.applied);
     for (partition, applied) in applied.filter(|_| own.rebuild.is_none() && !plant.has(Planted::RowsAfterReportIgnored))
     {
@@ -130,7 +135,7 @@ struct Returning<'a> {
 }
 
 impl Returning<'_> {
-    /// Whether another datacenter has all bytes that it has to mirror.
+    /// Whether `datacenter`, one of `third`, has all bytes of the lost datacenter that it has to mirror.
     fn is_whole_in(&self, datacenter: DatacenterId) -> bool {
         let due = self.report.mirrored_to.get(&datacenter).copied().unwrap_or(0);
         self.third.iter().any(|(other, copies)| *other == datacenter && copies.mirrored_bytes >= due)
@@ -162,9 +167,10 @@ impl Returning<'_> {
         only_here.fold(0, u64::saturating_add)
     }
 
-    /// The sequence up to which all writes that are complete here are also complete in the lost datacenter, or in
-    /// another datacenter that mirrors the missing bytes. Such a datacenter may have all bytes before it has their
-    /// rows, so it counts only as far as it has applied the log.
+    /// The sequence number up to which every write that is complete here has another complete copy. That copy is either
+    /// in the lost datacenter, or in a third datacenter that mirrors the bytes which the lost one has not restored yet.
+    /// A third datacenter may have all bytes before it has their rows, so it counts only as far as it has applied the
+    /// log.
     fn through_lost(&self, partition: &PartitionId) -> u64 {
         let (Some(missing), true) = (&self.rebuild.missing, self.rebuild.has_rows) else { return 0 };
         let id = self.here.0;
@@ -196,7 +202,7 @@ mod tests {
         HoldingReport { heads, volume_bytes: 1000, mirrored_to, unmirrored_bytes: 5, ..HoldingReport::default() }
     }
 
-    /// What a datacenter has of `source`.
+    /// The report of a datacenter that holds a copy of the data of `source`.
     fn holder(source: u8, durable: [u64; 2], mirrored_bytes: u64) -> HoldingReport {
         let copies = HeldCopies { applied: at(durable), durable: at(durable), mirrored_bytes };
         HoldingReport { sources: [(dc(source), copies)].into(), ..HoldingReport::default() }
@@ -281,7 +287,7 @@ mod tests {
             (exposed.returning_writes, exposed.returning_bytes)
         };
         assert_eq!(returning(&lost, &c), (5, 0));
-        // The same if another datacenter mirrors only a part.
+        // The result is the same if the other datacenters mirror only some of the volumes.
         let partial = HoldingReport { volume_bytes: 1000, ..lost.clone() };
         assert_eq!(returning(&partial, &c), (5, 0));
         c = holder(1, [10, 20], 900);

@@ -4,7 +4,7 @@
 //! A read that begins after a row was replaced everywhere finds the new row. A read that began earlier may continue for
 //! a limited time (`READ_AFTER_REPLACEMENT_MS_MAX`), so bytes are deleted that much later than stable-data allows.
 //!
-//! Invariant: the value that `advance` returns was recorded at least the whole wait time ago.
+//! Invariant: the value that `advance` returns was recorded at least `READ_AFTER_REPLACEMENT_MS_MAX + MARGIN_MS` ago.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use meridian_types::Timestamp;
 use meridian_types::limits::READ_AFTER_REPLACEMENT_MS_MAX;
 
 /// A safety margin on the longest read. The clocks of other nodes may run a little slower, and a read rechecks its row
-/// only between pieces.
+/// only between the pieces of data that it sends.
 const MARGIN_MS: u64 = 5_000;
 /// At most one value is recorded in this time, which bounds the memory.
 const RESOLUTION_MS: u64 = 1_000;
@@ -25,7 +25,8 @@ pub struct FinishedReads {
 }
 
 impl FinishedReads {
-    /// Takes the current stable-data, and returns the stable-data that all running reads have seen.
+    /// Records the current stable-data. Returns the newest recorded value that was already known when the oldest read
+    /// that may still be running began.
     pub fn advance(&mut self, now_ms: u64, stable_data: Timestamp) -> Timestamp {
         let is_new = self.noted.back().is_none_or(|(_, last)| *last < stable_data);
         let is_due = self.noted.back().is_none_or(|(at_ms, _)| now_ms >= at_ms + RESOLUTION_MS);

@@ -1,15 +1,17 @@
 //! Replication between datacenters as pure logic: the log and its positions, cursors, pulled batches, conflict
 //! resolution, the metadata stream as a state machine, the watermarks, and the guard over the hybrid logical clock.
 //!
-//! This crate does no I/O and uses no clock, no randomness and no runtime: shells pass in `now` and events and perform
-//! the effects. Mutations are opaque bytes here; the index interprets them.
+//! This crate does no I/O and uses no clock, no randomness and no runtime: the calling code (the *shell*) passes in the
+//! current time and the events, and performs the effects that are returned. Mutations are opaque bytes here; the index
+//! interprets them.
 //!
 //! Invariants:
 //! - A cursor moves only over a batch that starts at the cursor, has no gaps, and continues the cursor's hash chain
 //!   (rollback-detected, entry-never-skipped).
-//! - A watermark moves only forward, and anything unknown holds it back (closed-before-watermark).
-//! - No stamp is issued above the persisted bound, nor at or below the bound of an earlier boot
-//!   (stamps-below-durable-bound).
+//! - A watermark moves only forward, and it does not advance while any of its inputs is unknown
+//!   (closed-before-watermark).
+//! - Every issued stamp is at or below the clock's persisted upper bound, and above the bound that an earlier boot
+//!   persisted (stamps-below-durable-bound).
 
 mod batch;
 mod clock;

@@ -1,9 +1,9 @@
 //! The entries of the replication log and their durable form (docs/formats/log-entry.md).
 //!
-//! An entry is a record of kind `LogEntry`: its stamp, its position, the cursors of its partition at its origin, the
-//! mutation as the index encoded it, and the trace context of a sampled write. Every datacenter stores and forwards the
-//! same bytes, because the chained hash of a position covers them (rollback-detected). This module does not interpret
-//! mutations.
+//! An entry is a record of kind `LogEntry`. It contains its stamp, its position, the cursors of its partition at its
+//! origin, the mutation as the index encoded it, and the trace context of a sampled write. Every datacenter stores and
+//! forwards the same bytes, because the chained hash of a position covers them (rollback-detected). This module does
+//! not interpret mutations.
 //!
 //! Invariants: encoding is a function of the entry alone; bytes that fail the checksum or have trailing data are
 //! refused.
@@ -19,7 +19,7 @@ use crate::{CursorVector, OriginCursor};
 
 /// The version of the durable form without a trace context.
 const LOG_ENTRY_VERSION: u8 = 1;
-/// The version of the durable form with a trace context at the end. From feature level 2 on.
+/// The version of the durable form with a trace context at the end. It is written at feature level 2 and later.
 const TRACED_ENTRY_VERSION: u8 = 2;
 
 /// One mutation in the log of its origin.
@@ -27,14 +27,16 @@ const TRACED_ENTRY_VERSION: u8 = 2;
 pub struct LogEntry {
     pub stamp: Stamp,
     pub incarnation: Incarnation,
-    /// Dense from 1 in the origin's log of this partition; a new incarnation continues the count.
+    /// The number of the entry in the origin's log of this partition. Numbers start at 1 and have no gaps. A new
+    /// incarnation continues the count.
     pub sequence: Sequence,
     /// How far the origin had applied the other datacenters' logs of this partition when it applied this entry
     /// (concurrency-without-clocks).
     pub cursors: CursorVector,
     /// The mutation, as encoded by the object index. It is opaque to this crate.
     pub mutation: Bytes,
-    /// The span in which a sampled write was committed. The version of the record shows whether it is present.
+    /// The trace span in which the write was committed, if the write was sampled for tracing. The version of the record
+    /// shows whether it is present.
     #[serde(skip)]
     pub trace: Option<TraceContext>,
 }
@@ -67,7 +69,8 @@ impl LogEntry {
         OriginCursor { incarnation: self.incarnation, sequence: self.sequence }
     }
 
-    /// The position of the entry, whose encoded form is `encoded`, after the history that ends in `before`.
+    /// The position of the entry, including its chained hash. `before` is the hash at the previous position, and
+    /// `encoded` is the encoded form of this entry.
     pub fn position_after(&self, before: EntryHash, encoded: &[u8]) -> LogPosition {
         LogPosition {
             origin: self.stamp.datacenter,
@@ -82,7 +85,7 @@ impl LogEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogHead {
     pub position: LogPosition,
-    /// No entry with a stamp at or below this will follow; at least the last entry's own timestamp.
+    /// No later entry will have a stamp at or below this timestamp. It is at least the timestamp of the last entry.
     pub closed: Timestamp,
 }
 

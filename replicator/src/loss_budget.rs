@@ -92,7 +92,7 @@ impl FromStr for LossBudget {
     }
 }
 
-/// What another datacenter has of this one's writes, as it reported.
+/// Another datacenter's report of how far it has this datacenter's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownCopy {
     /// The other datacenter's W_data for this datacenter. It only grows.
@@ -110,7 +110,8 @@ pub enum Acknowledgement {
     Now,
     /// Once another datacenter has this write.
     WithCopy,
-    /// No other datacenter can be reached: the budget's setting for that case decides.
+    /// The budget is used up, and no other datacenter can be reached. `LossBudget::when_unreachable` decides whether
+    /// the write is acknowledged.
     Unreachable,
 }
 

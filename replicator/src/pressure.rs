@@ -2,12 +2,17 @@
 //! destination does not keep up.
 //!
 //! With each request, a destination reports its data watermark (W_data): the time up to which it has all writes,
-//! including their bytes. It reports none if something other than its speed holds it back. The destination's *speed* is
-//! the rate at which the number of bytes written up to its W_data grows. Its *lag* is the age of the oldest chunk that
-//! it does not have yet. When the lag exceeds a limit, chunks pass in order at a multiple of the destination's speed,
-//! however many clients write. The multiple falls as the lag grows. This applies to slow peers only: a silent peer
-//! slows no write. When a peer returns, the lag that it has accumulated is its *allowance*. The allowance shrinks by
-//! half a second per second, and only lag beyond it slows writes.
+//! including their bytes. It reports no watermark if something other than its speed holds it back, such as a held
+//! stream. The destination's *speed* is the rate at which the number of bytes written up to its W_data grows. Its *lag*
+//! is the age of the oldest chunk that it does not have yet.
+//!
+//! When the lag exceeds `LAG_MS_FREE`, the source queues the chunks of all writers. The chunks leave the queue (*pass*)
+//! in order, at a multiple of the destination's speed, however many clients write. The multiple falls as the
+//! destination's backlog grows.
+//!
+//! Only a slow destination delays writes; an unreachable one does not. When a destination becomes reachable again, the
+//! lag that it has accumulated becomes its *allowance*. The allowance shrinks by half a second per second, and only lag
+//! beyond the allowance slows writes.
 //!
 //! While nothing is written, W_data advances only rarely, so it shows neither the lag nor the speed. Both are therefore
 //! measured from the first chunk after such a pause.
@@ -21,7 +26,7 @@
 //!                          LAG_MS_FREE
 //! ```
 //!
-//! This module reads no clock and delays nothing itself. Invariants: no chunk waits longer than `WAIT_MS_MAX`; none
+//! This module reads no clock and delays nothing itself. Invariants: no chunk waits longer than `WAIT_MS_MAX`; no chunk
 //! waits for a destination that has not reported for `REPORT_AGE_MS_MAX`, so a cut link, a frozen peer or a stopped
 //! peer slows no write.
 
@@ -31,8 +36,8 @@ use meridian_types::DatacenterId;
 
 /// A lag up to this is normal: it is the time needed to close timestamps and to report them.
 pub const LAG_MS_FREE: u64 = 2_000;
-/// When a destination needs this long to fetch its backlog, chunks pass at exactly its speed. Its W_data is then behind
-/// by this time plus a second.
+/// The target backlog, as the time that a destination needs to fetch it. At this backlog, chunks pass at exactly the
+/// destination's speed, and its W_data is behind by this time plus a second.
 const BACKLOG_MS: u64 = 2_000;
 /// The longest that one chunk waits. Clients time out after a minute without a response.
 pub const WAIT_MS_MAX: u64 = 10_000;
@@ -43,12 +48,15 @@ pub const REPORT_AGE_MS_MAX: u64 = 2_000;
 /// A destination's speed is measured over this window, or over at least a quarter of it when there are not enough
 /// reports yet.
 const SPEED_MS: u64 = 4_000;
-/// Progress is reported in steps, as the closed timestamps of volumes advance. For a destination that is behind, this
-/// many steps are kept, however old.
+/// A destination's progress advances in steps, each time the closed timestamp of a volume advances. For a destination
+/// that is behind, the last `STEPS_MIN` steps are kept for the speed measurement, even if they are older than
+/// `SPEED_MS`.
 const STEPS_MIN: usize = 4;
-/// At least this many bytes pass per second, however slow a destination is.
+/// A destination's speed counts as at least this many bytes per second, however slow it is. Chunks pass at half of this
+/// rate or faster.
 const SPEED_MIN: u64 = 256 << 10;
-/// The fixed cost of a chunk in addition to its bytes: its entries and the work for each.
+/// A fixed cost, in bytes, that is added to the size of each chunk. It accounts for the chunk's entries and for the
+/// work that every chunk causes.
 const CHUNK_COST: u64 = 4 << 10;
 const POINT_MS: u64 = 100;
 const POINTS_MAX: usize = 512;
@@ -93,9 +101,11 @@ struct Destination {
     lag_ms: Option<u64>,
     /// The part of the lag that the destination accumulated while it was unreachable.
     allowance_ms: u64,
-    /// The total that the destination had completed at each of its last reports, as (time, total).
+    /// Samples from the destination's last reports, as (time of the report, total cost of the chunks that the
+    /// destination had by then).
     done: VecDeque<(u64, u64)>,
-    /// Set from when the destination is too far behind until no chunk waits for it any more.
+    /// Whether this destination slows writes. It is set when the destination is too far behind, and cleared when it is
+    /// no longer too far behind and the queue is empty.
     slows: bool,
 }
 
@@ -110,7 +120,8 @@ impl WritePressure {
             .map(|at_ms| self.passed.first_after(at_ms).map_or(0, |first_ms| now_ms.saturating_sub(first_ms)));
         let before = self.destinations.remove(&destination);
         let before = before.filter(|before| now_ms.saturating_sub(before.reported_at_ms) <= REPORT_AGE_MS_MAX);
-        // Without a recent report of a lag that speed alone caused, the whole lag becomes the allowance.
+        // The whole lag becomes the allowance, unless the destination's previous report is recent and contained a
+        // W_data.
         let age_or_all = durable_age_ms.unwrap_or(u64::MAX);
         let (mut allowance_ms, mut done, mut slows) = (age_or_all, VecDeque::new(), false);
         if let Some(before) = before
@@ -136,7 +147,8 @@ impl WritePressure {
             .insert(destination, Destination { reported_at_ms: now_ms, lag_ms, allowance_ms, done, slows });
     }
 
-    /// Queues a chunk of `size` bytes that is to be appended; `wait_ms` returns when it may be.
+    /// Queues a chunk of `size` bytes that is to be appended. Call `wait_ms` with the returned `Turn` to learn when the
+    /// append may start.
     pub fn enter(&mut self, now_ms: u64, size: usize) -> Turn {
         self.grant(now_ms);
         let turn = Turn { since_ms: now_ms, after: self.requested, cost: CHUNK_COST + size as u64 };
@@ -144,8 +156,8 @@ impl WritePressure {
         turn
     }
 
-    /// After how many milliseconds, at most `POLL_MS_MAX`, the chunk must call again. `None` when it may pass; do not
-    /// call again after that.
+    /// Returns how many milliseconds the caller must wait before it calls this function again, at most `POLL_MS_MAX`.
+    /// Returns `None` when the chunk may pass; do not call it again for that chunk.
     pub fn wait_ms(&mut self, now_ms: u64, turn: &Turn) -> Option<u64> {
         self.grant(now_ms);
         let left_ms = (turn.since_ms + WAIT_MS_MAX).saturating_sub(now_ms);
@@ -301,7 +313,7 @@ mod tests {
         pressure
     }
 
-    /// Appends a chunk and reports, each 100 ms from `from_ms` to `to_ms`, with the lag that `lag_ms` gives.
+    /// Every 100 ms from `from_ms` to `to_ms`, appends a chunk and records a report with the lag that `lag_ms` returns.
     fn hear(pressure: &mut WritePressure, from_ms: u64, to_ms: u64, lag_ms: impl Fn(u64) -> Option<u64>) {
         for now_ms in (from_ms..=to_ms).step_by(100) {
             append(pressure, now_ms);
@@ -319,11 +331,13 @@ mod tests {
         passes
     }
 
-    /// Clients that each append `CHUNK` bytes, wait as requested and start again, and a destination behind a link.
+    /// A simulation of clients and of one destination behind a link of limited bandwidth. Each client appends `CHUNK`
+    /// bytes, waits as long as it has to, and starts again.
     struct World {
         pressure: WritePressure,
         now_ms: u64,
-        /// What the clients append per second when they are not delayed, and what the link carries.
+        /// `demand` is the rate at which the clients append when they are not delayed, and `supply` is the rate of the
+        /// link. Both are in bytes per second.
         demand: u64,
         supply: u64,
         clients: Vec<Client>,
@@ -331,7 +345,8 @@ mod tests {
         timeout_ms: u64,
         sent: u64,
         arrived: u64,
-        /// Volumes are closed every half second: when, and what had been appended.
+        /// The closed timestamp of the volumes advances every half second. Each element is (the time of such a step,
+        /// the bytes appended by then).
         closings: VecDeque<(u64, u64)>,
         durable_through_ms: u64,
     }
@@ -391,7 +406,7 @@ mod tests {
             Seen { sent: self.sent - before, ..most }
         }
 
-        /// One client's step; returns how long its chunk has waited when it passes.
+        /// Runs one step of a client. If its chunk passes, returns how long the chunk has waited; otherwise returns 0.
         fn write(&mut self, place: usize) -> u64 {
             let client = self.clients[place];
             if client.ready_at_ms > self.now_ms {
@@ -515,7 +530,7 @@ mod tests {
     #[test]
     fn the_backlog_of_a_partition_does_not_delay_writes_while_it_shrinks() {
         let mut pressure = kept_up();
-        // A minute of silence, then it catches up at twice real time.
+        // The destination is unreachable for a minute. Then its lag shrinks by two seconds per second.
         for now_ms in (60_000..90_000).step_by(100) {
             hear(&mut pressure, now_ms, now_ms, |now_ms| Some(60_000 - (now_ms - 60_000) * 2));
             assert!(!slows(&pressure));

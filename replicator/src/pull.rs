@@ -1,9 +1,10 @@
 //! Decides how a source responds to a pull of its log. This is the one function that detects a log that was rolled back
 //! (rollback-detected).
 //!
-//! It reads no log: the caller looks up the hash. Invariant: entries are served only after a position that this log
-//! itself holds. So if the source's disks went back in time, no peer can skip the entries that the source has written
-//! since then.
+//! This module reads no log: the caller looks up the hash at the peer's cursor. Invariant: entries are served only
+//! after a position that this log itself holds. If the source's disks were restored from an older copy, the source
+//! reuses sequence numbers for new entries. The check prevents a peer with a cursor from before the restore from
+//! skipping these entries.
 
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Sound};
 
@@ -39,8 +40,9 @@ pub enum PullRefusal {
 /// Decides a pull (rollback-detected): a cursor is served only if this log holds exactly the entry that it names, hash
 /// included.
 ///
-/// `oldest_kept` is the first sequence still in the log (head + 1 when it holds none), and `hash_at_cursor` the hash
-/// that the log holds at the cursor's (incarnation, sequence), if any. Sequences continue over incarnations.
+/// `oldest_kept` is the first sequence number that is still in the log, or head + 1 if the log is empty.
+/// `hash_at_cursor` is the hash that the log holds at the cursor's (incarnation, sequence), if any. A new incarnation
+/// does not reset the sequence numbers.
 pub fn decide_pull(
     head: &LogHead,
     oldest_kept: Sequence,

@@ -1,7 +1,9 @@
-//! How many bytes of a mirror to request at once: as many as the link carries in well under a second. So the durable
-//! offset advances steadily on a slow link, and a fast link is not used in tiny requests.
+//! How many bytes of a mirror to request at once: as many as the link carries in well under a second. On a slow link,
+//! small requests let the mirror's durable offset advance steadily. On a fast link, large requests use the full
+//! bandwidth.
 //!
-//! It reads no clock; the caller passes how long a range took. Invariant: the size stays within its two bounds.
+//! This module reads no clock; the caller passes how long a range took. Invariant: the size stays within its two
+//! bounds.
 
 /// The smallest range worth a request.
 pub const RANGE_BYTES_MIN: usize = 128 << 10;
@@ -20,7 +22,7 @@ pub struct RangeSize {
 }
 
 impl RangeSize {
-    /// Never above `bytes_max`, which is at least `RANGE_BYTES_MIN`.
+    /// The size never exceeds `bytes_max`. A `bytes_max` below `RANGE_BYTES_MIN` is raised to that minimum.
     pub fn new(bytes_max: usize) -> Self {
         let bytes_max = bytes_max.max(RANGE_BYTES_MIN);
         Self { bytes: RANGE_BYTES_START.min(bytes_max), bytes_max }

@@ -2,11 +2,11 @@
 //! request waits until the debt is paid. So no response has to be truncated, and the average holds whatever the sizes
 //! are.
 //!
-//! It reads no clock: the caller passes milliseconds of a monotonic one. Invariants: over any span the bytes received
-//! after an admitted request are at most the limit for the span, plus the burst, plus one response; a clock that stops
-//! or steps back adds no tokens.
+//! This module reads no clock: the caller passes a monotonic time in milliseconds. Invariants: in any time span, the
+//! bytes received for admitted requests are at most the rate times the span, plus one burst, plus one response; a clock
+//! that stops or steps back adds no tokens.
 
-/// After an idle period, the bytes that the rate allows in this time may arrive at once.
+/// The size of a burst, as a time. After an idle period, this many milliseconds' worth of bytes may arrive at once.
 const BURST_MS: u64 = 250;
 /// The smallest range worth a request.
 const RANGE_BYTES_MIN: u64 = 64 << 10;
@@ -15,7 +15,7 @@ const RANGE_BYTES_MIN: u64 = 64 << 10;
 #[derive(Debug, Clone)]
 pub struct RateCap {
     bytes_per_second_max: u64,
-    /// Bytes that may still arrive, in thousandths; negative is debt.
+    /// The amount that may still be received, in thousandths of a byte. A negative value is a debt.
     millibytes: i128,
     at_ms: u64,
 }

@@ -2,11 +2,11 @@
 //! (`any-member-relays`).
 //!
 //! `RelayChoice` decides for one origin where to pull from. The shell informs it which calls succeeded and what the
-//! other members have reported, and performs the calls. `relayed_head` computes how far a relay may vouch for a log
-//! that it passes on.
+//! other members have reported, and performs the calls. `relayed_head` computes the log head that a relay reports for a
+//! log that it passes on.
 //!
-//! Invariants: an origin that responds is always preferred; a relay vouches only for what it has applied itself, so
-//! that the watermarks of datacenters that pull through it are correct.
+//! Invariants: an origin that responds is always preferred; a relay reports a log as complete only as far as it has
+//! applied that log itself, so that the watermarks of datacenters that pull through it are correct.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::{Cursor, LogHead};
 /// A relay is replaced by another one only if the other is ahead by more than this. Smaller differences mean little,
 /// because reports are a few seconds old.
 const AHEAD_MS_MIN: u64 = 10_000;
-/// How long a relay that could not serve is not chosen again.
+/// After a relay has failed, it is excluded from the choice for this long.
 const REFUSED_MS: u64 = 5_000;
 
 /// How long each surviving member serves as the relay for a forgotten origin. The survivors take turns, because each
@@ -39,9 +39,10 @@ pub enum Route {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RelayCandidate {
     pub datacenter: DatacenterId,
-    /// W_meta[origin → datacenter], by its last report.
+    /// The time up to which this member has applied the origin's log (its W_meta for the origin), according to its last
+    /// report.
     pub applied_through: Timestamp,
-    /// Its last call succeeded.
+    /// The last call to this member succeeded.
     pub responds: bool,
 }
 
@@ -53,12 +54,12 @@ pub struct RelayChoice {
     /// The origin was forgotten: its calls are refused, and it is never called again.
     forgotten: bool,
     relay: Option<DatacenterId>,
-    /// Members that could not serve, and until when they are not chosen.
+    /// Members that have failed as relays, each with the time until which it is excluded from the choice.
     refused: BTreeMap<DatacenterId, u64>,
 }
 
 impl RelayChoice {
-    /// A node of the origin has responded.
+    /// Records that a node of the origin has responded.
     pub fn origin_responded(&mut self) {
         if !self.forgotten {
             self.silent = false;
@@ -66,12 +67,12 @@ impl RelayChoice {
         }
     }
 
-    /// No node of the origin responds.
+    /// Records that no node of the origin responds.
     pub fn origin_silent(&mut self) {
         self.silent = true;
     }
 
-    /// The origin was forgotten: from now on only what the other members have of it counts
+    /// Records that the origin was forgotten. From now on its data is pulled only from the other members
     /// (identity-by-certificate).
     pub fn origin_forgotten(&mut self) {
         (self.silent, self.forgotten) = (true, true);
@@ -121,9 +122,9 @@ impl RelayChoice {
     }
 }
 
-/// The end of an origin's log as a relay may pass it on: the last entry that the relay has applied, with the origin's
-/// closed timestamp as far as the relay has applied it. `own_closed` is the closed timestamp of the relay's own log,
-/// which says nothing of the origin's.
+/// The head of an origin's log as a relay reports it. The position is the last entry that the relay has applied, and
+/// the closed timestamp is the last one that the relay has applied from the origin. `own_closed` is the closed
+/// timestamp of the relay's own log. It says nothing about the origin's log, and only a planted bug uses it.
 pub fn relayed_head(plant: impl Plant, applied: &Cursor, own_closed: Timestamp) -> LogHead {
     let closed = applied.applied_through;
     let closed = if plant.has(Planted::RelayClosesLog) { closed.max(own_closed) } else { closed };

@@ -1,9 +1,10 @@
-//! Stable times: what every member has from every other member (reclaim-after-all-members, silent-member-counts-zero).
+//! Stable times: the times up to which every member has the writes of every other member (reclaim-after-all-members,
+//! silent-member-counts-zero).
 //!
-//! `W[s→d] ≥ T` means that everything that `s` stamped at or below T is at `d`. The smallest such T over all ordered
-//! pairs of members is a time below which no datacenter can send anything new to another. It is computed from committed
-//! reports. A late report is a lower bound, so the result may be too small and never too large. This module fetches and
-//! stores nothing.
+//! `W[s→d] ≥ T` means that everything that `s` stamped at or below T is at `d`. The stable time is the smallest
+//! watermark W over all ordered pairs of members. No datacenter can still receive a new write that is stamped at or
+//! below it. It is computed from committed reports. An outdated report understates a member's progress, so the result
+//! may be too small but never too large. This module fetches and stores nothing.
 //!
 //! ```text
 //!   settled ≤ data, meta ≤ every report
@@ -12,11 +13,11 @@
 //!      └ all have what any member wrote before it had these: tombstones and cursors of rows may be deleted
 //! ```
 //!
-//! Why `settled` and not `meta`: a write that is concurrent with a tombstone may have a greater stamp, and so may still
-//! be in transit when all members have the tombstone. Whether the two were concurrent is then read from the tombstone's
-//! row (concurrency-without-clocks). A member that has applied the tombstone writes nothing more that is concurrent
-//! with it. So once stable-meta has passed everything that the members had stamped when they reported, no such write is
-//! left (docs/adr/0016).
+//! Tombstones are deleted at `settled` and not at `meta`, for this reason. A write that is concurrent with a tombstone
+//! may have a greater stamp, and so may still be in transit when all members have the tombstone. When that write
+//! arrives, the tombstone's row is needed to determine that the two were concurrent (concurrency-without-clocks). A
+//! member that has applied the tombstone writes nothing more that is concurrent with it. So once stable-meta has passed
+//! everything that the members had stamped when they reported, no such write is left (docs/adr/0016).
 //!
 //! Invariants: the times only move forward; a member that has not reported counts as zero, also one that was just
 //! added; a report that is lower than the member's previous one is accepted.
@@ -26,14 +27,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_types::{DatacenterId, Plant, Planted, Sound, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// What every member has. Zero means that nothing is known yet.
+/// The times up to which every member has all writes. Zero means that nothing is known yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StableTimes {
     /// All mutations stamped at or below it are visible everywhere.
     pub meta: Timestamp,
-    /// All bytes of those mutations are also durable, wherever their replica code places a copy.
+    /// All mutations stamped at or below it also have their bytes durable, wherever their replica code places a copy.
     pub data: Timestamp,
-    /// No mutation that is concurrent with one of those mutations can still arrive anywhere.
+    /// Every mutation that is concurrent with a mutation stamped at or below it has arrived everywhere.
     pub settled: Timestamp,
 }
 
@@ -75,12 +76,13 @@ pub struct StableView<P: Plant = Sound> {
     members: BTreeSet<DatacenterId>,
     reports: BTreeMap<DatacenterId, MemberReport>,
     times: StableTimes,
-    /// `settled` becomes the first timestamp once stable-meta has passed the second.
+    /// The pending value of `settled`, as (value, condition). `settled` advances to the value once stable-meta has
+    /// reached the condition, which is the newest stamp that the members had reported when the value was chosen.
     settling: Option<(Timestamp, Timestamp)>,
 }
 
 impl StableView {
-    /// For a cluster of `members`, including this datacenter; starts at `committed`.
+    /// Creates the view for a cluster of `members`, which include this datacenter. The times start at `committed`.
     pub fn new(members: impl IntoIterator<Item = DatacenterId>, committed: StableTimes) -> Self {
         Self::planted(Sound, members, committed)
     }
@@ -101,8 +103,8 @@ impl<P: Plant> StableView<P> {
         }
     }
 
-    /// From now on a member counts as having nothing until it reports again: it has lost what it reported
-    /// (silent-member-counts-zero). Returns false for a datacenter that is not a member.
+    /// Discards a member's report, because the member has lost the data that it reported. The member counts as having
+    /// nothing until it reports again (silent-member-counts-zero). Returns false for a datacenter that is not a member.
     pub fn count_as_empty(&mut self, member: DatacenterId) -> bool {
         self.reports.remove(&member);
         self.settling = None;
@@ -118,9 +120,9 @@ impl<P: Plant> StableView<P> {
         }
     }
 
-    /// Records the reports of one round. `members` are the members that were committed here when all reports had been
-    /// made. A member that joins later copies a state that is at least as new as these reports, so it needs nothing
-    /// that they release (silent-member-counts-zero).
+    /// Records the reports of one round. `members` is the committed member list of this datacenter, read after all
+    /// reports were made. A member that joins later copies a state that is at least as new as these reports. So it does
+    /// not need the tombstones and bytes that these reports allow to be deleted (silent-member-counts-zero).
     pub fn round(
         &mut self,
         members: impl IntoIterator<Item = DatacenterId>,
@@ -144,13 +146,13 @@ impl<P: Plant> StableView<P> {
         self.times
     }
 
-    /// The pair that holds stable-meta back, as (source, destination): the reason why the oldest tombstone is kept.
-    /// Ties go to the first by destination. `None` in a cluster of one.
+    /// The pair that holds stable-meta back, as (source, destination): the reason why the oldest tombstone is kept. In
+    /// a tie, the smallest destination id is chosen. `None` in a cluster of one datacenter.
     pub fn held_by(&self) -> Option<(DatacenterId, DatacenterId)> {
         self.pairs().min_by_key(|(source, destination)| (self.pair(*source, *destination).0, *destination, *source))
     }
 
-    /// The time up to which all of these members have applied a datacenter's writes, according to their reports.
+    /// The time up to which all of `members` have applied the writes of `source`, according to their reports.
     pub fn applied_by(&self, members: &[DatacenterId], source: DatacenterId) -> Timestamp {
         let others = members.iter().filter(|member| **member != source);
         others.map(|member| self.pair(source, *member).0).min().unwrap_or(Timestamp::MAX)

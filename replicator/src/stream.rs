@@ -16,9 +16,11 @@
 //!
 //! Invariants:
 //! - At most one pull and a bounded number of proposals are in flight. Each proposal has a number that is never reused,
-//!   so a late response from before a fallback or an election moves at most the committed cursor.
-//! - A batch is proposed only if it follows everything proposed before it (`check_batch`); `apply` ignores it unless it
-//!   follows what is applied (entry-never-skipped). After any failure the stream falls back to the committed cursor.
+//!   so a late response from before a failure or an election is recognized. Such a response can only advance the
+//!   committed cursor.
+//! - A batch is proposed only if it follows everything proposed before it (`check_batch`); the partition's `apply`
+//!   accepts it only if it starts at the applied cursor (entry-never-skipped). After any failure the stream falls back
+//!   to the committed cursor.
 //! - After a failure nothing is pulled ahead: a held stream tries one batch at a time.
 //! - A failure stays visible, with its reason, until the stream has made progress: a retry alone does not clear it.
 
@@ -36,8 +38,8 @@ const BACKOFF_MS_MAX: u64 = 2_000;
 /// sync.
 const HELD_RETRY_MS: u64 = 5_000;
 
-/// The most batches that are proposed and not yet applied. With a 100 ms round trip and a 20 ms commit, a higher limit
-/// would only add waiting batches.
+/// The maximum number of batches that are proposed and not yet applied. With a 100 ms round trip and a 20 ms commit, a
+/// higher limit would only add waiting batches.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 6;
 /// Nothing more is pulled while this many bytes of entries are proposed and not yet applied.
 pub const BYTES_IN_FLIGHT_MAX: usize = 2 * LOG_BATCH_SIZE_MAX;
@@ -89,9 +91,9 @@ pub enum Event {
 /// What the shell has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Request from the source what follows the cursor, which may be ahead of what is applied.
+    /// Request the entries after `cursor` from the source. This cursor may be ahead of the applied cursor.
     Pull { cursor: Cursor },
-    /// Propose the batch to the partition's raft group, after all batches that were to be proposed before it.
+    /// Propose the batch to the partition's raft group, after the batches of all earlier `Propose` effects.
     Propose { number: u64, batch: Batch },
     /// Send `Event::Tick` after this time.
     Retry { after_ms: u64 },
@@ -106,8 +108,8 @@ pub enum StreamState {
     Stopped,
     Pulling,
     Applying,
-    /// Failing in a way that time may fix, with `attempts` failures in a row. The next retry is at `retry_at_ms`, or
-    /// has just started.
+    /// The stream has failed `attempts` times in a row, for a reason that may be temporary. The next retry is at
+    /// `retry_at_ms`, or has just started.
     Backoff {
         retry_at_ms: u64,
         attempts: u32,
@@ -204,7 +206,7 @@ impl Stream {
     }
 
     /// Processes one event; `now_ms` is a monotonic clock's reading. Effects are appended in the order in which to
-    /// perform them. An event that completes nothing in flight (a late response) moves at most the committed cursor.
+    /// perform them. A late response, whose request is no longer in flight, can only advance the committed cursor.
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::Started { cursor } => {
@@ -242,8 +244,8 @@ impl Stream {
                         let cursor = *cursor;
                         self.pull(cursor, effects);
                     }
-                    // A timer of an earlier wait, or one that fired early: wait for the rest, otherwise the stream
-                    // would never resume.
+                    // This tick belongs to an earlier wait, or the timer fired early. Set a timer for the remaining
+                    // time, otherwise the stream would never resume.
                     Event::Tick => effects.push(Effect::Retry { after_ms: *until_ms - now_ms }),
                     // A batch that was in flight when the stream fell back may have been applied nevertheless.
                     Event::Applied { number, cursor: now_at } if number >= self.first_number => {
@@ -321,8 +323,8 @@ impl Stream {
             pipeline.in_flight.pop_front();
         }
         if pipeline.is_in_flight(number) {
-            // The batch followed the previous proposal, but was ignored. Back off, to avoid a tight loop over one
-            // proposal.
+            // The cursor has not reached the end of this batch, so `apply` ignored it. Back off, to avoid proposing the
+            // same batch in a tight loop.
             return self.back_off(
                 now_ms,
                 "the batch was ignored, the cursor has not reached its end".to_owned(),
@@ -354,7 +356,7 @@ impl Stream {
         effects.push(Effect::Pull { cursor });
     }
 
-    /// A link that fails while the stream is held does not change the reason for the hold: that stays visible.
+    /// Handles a failed pull. If the stream is held, it stays held and keeps showing the original reason.
     fn fail_pull(&mut self, now_ms: u64, reason: String, effects: &mut Vec<Effect>) {
         match self.trouble.take() {
             Some(Trouble::Held { reason, .. }) => self.hold(now_ms, reason, effects),
@@ -386,8 +388,8 @@ impl Stream {
         self.trouble = Some(Trouble::Held { retry_at_ms, reason });
     }
 
-    /// Falls back to the committed cursor. Proposals in flight are dropped from the state: they end by themselves, and
-    /// `apply` ignores them unless they start at the applied cursor.
+    /// Falls back to the committed cursor, and waits for `after_ms`. Proposals in flight are no longer tracked, but
+    /// they are not cancelled. This is safe because `apply` accepts a batch only if it starts at the applied cursor.
     fn wait(&mut self, now_ms: u64, after_ms: u64, effects: &mut Vec<Effect>) -> u64 {
         let until_ms = now_ms.saturating_add(after_ms);
         let cursor = *self.cursor().expect("only a started stream waits");

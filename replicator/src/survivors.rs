@@ -5,7 +5,7 @@
 //! entries. They pull missing entries from each other (`any-member-relays`). This module performs no I/O; the caller
 //! fetches the reports.
 //!
-//! Invariants: a survivor that has not reported is never left out; an end never moves back.
+//! Invariants: there is no agreement until every survivor has reported; the end of a log or volume never moves back.
 
 use std::collections::BTreeMap;
 
@@ -20,17 +20,17 @@ const MIRRORS_MIN: usize = 2;
 /// What one survivor has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remains {
-    /// The survivor accepts nothing more from the lost datacenter itself.
+    /// Whether the survivor has stopped accepting data directly from the lost datacenter itself.
     pub is_given_up: bool,
     /// How far it has applied the lost logs.
     pub applied: BTreeMap<PartitionId, LogPosition>,
-    /// The applied entries include everything that was stamped at or below this.
+    /// The survivor has applied every write that the lost datacenter stamped at or below this.
     pub through: Timestamp,
     /// The verified lengths of its mirrors, in bytes.
     pub mirrors: BTreeMap<VolumeId, u64>,
 }
 
-/// Why there is no agreement yet.
+/// Why the survivors do not agree yet on where the lost datacenter's logs end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Difference {
     /// The survivor has not reported.
@@ -98,7 +98,7 @@ impl Survivors {
         lengths
     }
 
-    /// Bytes that only one survivor has: they are on one disk.
+    /// The number of bytes that only one survivor has. A mirror is on a single disk, so these bytes have no redundancy.
     pub fn bytes_on_one_disk(&self) -> u64 {
         let alone = |(volume, longest): (VolumeId, u64)| {
             let mut lengths: Vec<u64> =
@@ -109,8 +109,8 @@ impl Survivors {
         self.volume_lengths().into_iter().map(alone).sum()
     }
 
-    /// The volumes that `own` has to mirror too, so that each has two mirrors. From the same reports every survivor
-    /// computes the same assignment. No volume is assigned until all survivors have reported.
+    /// The additional volumes that the survivor `own` has to mirror, so that each volume has two mirrors. From the same
+    /// reports every survivor computes the same assignment. No volume is assigned until all survivors have reported.
     pub fn further_mirrors(&self, own: DatacenterId) -> Vec<VolumeId> {
         if self.0.values().any(Option::is_none) {
             return Vec::new();
@@ -129,8 +129,8 @@ impl Survivors {
         lengths.map(|(volume, _)| volume).filter(is_due).collect()
     }
 
-    /// Every write that the lost datacenter had stamped at or below this is known. Later ones may have been lost
-    /// without a trace.
+    /// Every write that the lost datacenter stamped at or below this has reached at least one survivor. Later ones may
+    /// have been lost without a trace.
     pub fn known_through(&self) -> Timestamp {
         self.reported().map(|remains| remains.through).max().unwrap_or(Timestamp::ZERO)
     }

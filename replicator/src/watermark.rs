@@ -1,14 +1,16 @@
 //! The watermarks of a source datacenter (closed-before-watermark). W_meta is the time up to which its metadata is
 //! applied here. W_data is the time up to which its bytes are durable here too.
 //!
-//! W_data of a source is the minimum of its W_meta, of the closed timestamp of its volume registry ("these are all
-//! volumes that hold anything ≤ T"), and of each volume whose mirror set includes this datacenter. This module fetches
-//! and stores nothing: the shell passes in the source's reports and the local progress.
+//! W_data of a source is the minimum of three values. The first is its W_meta. The second is the closed timestamp of
+//! its volume registry: the registry lists every volume that holds anything stamped up to that time. The third is the
+//! time up to which all of its volumes that are mirrored here are complete. This module fetches and stores nothing: the
+//! shell passes in the source's reports and the local progress.
 //!
 //! Invariants:
-//! - The value only moves forward, except in `restart`; anything unknown, unreported, missing or parked holds it back.
-//! - A volume counts as complete through T only when a report said "everything ≤ T lies below `committed`" and all
-//!   bytes below that `committed` are durable here, with no parked range among them.
+//! - The value only moves forward, except in `restart`; anything unknown, unreported or missing holds it back. So does
+//!   a *parked* range, which is a range of a mirror that could not be fetched.
+//! - A volume counts as complete through T only when a report stated that everything stamped at or below T lies below
+//!   the offset `committed`, and all bytes below that `committed` are durable here, with no parked range among them.
 //! - A volume that is missing from a later report still counts. Its absence is never taken for a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,9 +44,11 @@ pub struct VolumeReport {
     pub committed: u64,
     /// Everything in the volume stamped at or below this lies below `committed`.
     pub closed: Timestamp,
-    /// No append will follow: once `committed` is here, the volume no longer bounds the watermark.
+    /// No append will follow. Once all bytes below `committed` are durable here, the volume no longer bounds the
+    /// watermark.
     pub sealed: bool,
-    /// Whether the volume's mirror set includes this datacenter.
+    /// Whether the volume's mirror set includes this datacenter. It is false if the mirror is assigned to another node
+    /// of this datacenter.
     pub mirrored_here: bool,
 }
 
@@ -87,7 +91,7 @@ impl<P: Plant> DataWatermark<P> {
         Self { plant, value: committed, meta: zero, registry_closed: zero, volumes, bounds }
     }
 
-    /// W_meta of the same source; a smaller one than before is ignored.
+    /// Sets W_meta of the same source. A value smaller than the previous one is ignored.
     pub fn set_meta(&mut self, meta: Timestamp) {
         self.meta = self.meta.max(meta);
         self.advance();
@@ -103,7 +107,8 @@ impl<P: Plant> DataWatermark<P> {
             }
             self.change(volume.volume, |mirror| mirror.report(volume));
         }
-        // This comes last: a closed registry counts together with the volumes that it lists, never before them.
+        // Raise `registry_closed` only after the volumes are recorded. Otherwise the watermark could pass the data of a
+        // volume that is not counted yet.
         self.registry_closed = self.registry_closed.max(report.registry_closed);
         self.advance();
     }
@@ -116,31 +121,31 @@ impl<P: Plant> DataWatermark<P> {
         report.volumes.iter().any(begins)
     }
 
-    /// Goes back to `committed`, because mirrors that were not counted so far are counted from now on
-    /// (closed-before-watermark). The value that the datacenter has committed stays valid, because it counted these
-    /// mirrors on the nodes that held them.
+    /// Lowers the watermark to `committed`. Call this when this node takes over mirrors that its watermark did not
+    /// cover so far (closed-before-watermark). The watermark that the datacenter has committed stays valid, because it
+    /// counted these mirrors on the nodes that held them before.
     pub fn restart(&mut self, committed: Timestamp) {
         self.value = self.value.min(committed);
     }
 
-    /// The mirror of a volume is durable below `offset`, except for parked ranges. Calls for an older generation are
-    /// ignored.
+    /// Records that the mirror of a volume is durable below `offset`, except for parked ranges. Calls for an older
+    /// generation are ignored.
     pub fn have(&mut self, volume: VolumeId, generation: FileGeneration, offset: u64) {
         let value = self.value;
         self.change(volume, |mirror| mirror.have(generation, offset, value));
         self.advance();
     }
 
-    /// A range of a mirror could not be fetched: it holds the watermark back until it is unparked
-    /// (closed-before-watermark). Call it before a `have` beyond the range, otherwise the watermark passes the gap
-    /// before it stops.
+    /// Records that a range of a mirror could not be fetched. The range holds the watermark back until it is unparked
+    /// (closed-before-watermark). Call this before calling `have` with an offset beyond the range. Otherwise `have`
+    /// advances the watermark past the missing bytes.
     pub fn park(&mut self, volume: VolumeId, generation: FileGeneration, range: Range<u64>) {
         let value = self.value;
         self.change(volume, |mirror| mirror.park(generation, range, value));
     }
 
-    /// A parked range, or a part of one, is durable here now or was abandoned by an operator. Takes the generation that
-    /// it was parked in.
+    /// Records that a parked range, or a part of one, is now durable here or was abandoned by an operator. `generation`
+    /// is the file generation in which the range was parked.
     pub fn unpark(&mut self, volume: VolumeId, generation: FileGeneration, range: Range<u64>) {
         let value = self.value;
         self.change(volume, |mirror| mirror.unpark(generation, range, value));
@@ -162,7 +167,8 @@ impl<P: Plant> DataWatermark<P> {
         self.volumes.values().map(MirrorProgress::pending_bytes).fold(0, u64::saturating_add)
     }
 
-    /// Bytes of the source's volumes that are durable here, out of what its last report gave as committed.
+    /// Bytes of the source's volumes that are durable here. Only bytes that the source has reported as committed are
+    /// counted.
     pub fn durable_bytes(&self) -> u64 {
         self.volumes.values().map(MirrorProgress::durable_bytes).fold(0, u64::saturating_add)
     }

@@ -16,13 +16,14 @@ This page is generated from the program's help texts. `meridian COMMAND --help` 
 
 Exit codes: 0 done, 1 failed or a warning, 2 wrong input, wrong configuration or a timeout.
 """
-# An argument, option or command, and the first line of its description, which may also begin on the next line.
+# Matches a help line that names an argument, option or command. The second group is the first line of its description.
+# That group is missing if the description begins on the next line.
 ENTRY = re.compile(r"^ {2,6}((?:-\w, )?(?:--|<|\[|[a-z]).*?)(?: {2,}(\S.*))?$")
 
 
 def sections(program, words):
-    """The help of a command by heading: a list of (name, description). The text before the first heading is under
-    ``."""
+    """Parses the help of a command into a dict from each heading to a list of (name, description). The lines before
+    the first heading are stored under the empty string."""
     done = subprocess.run([program, *words, "-h"], capture_output=True, text=True, check=True, env={"COLUMNS": "100"})
     found, heading = {"": []}, ""
     for line in done.stdout.splitlines():
@@ -55,7 +56,7 @@ def table(entries):
 
 
 def describe(program, words, lines):
-    """Adds a command and its subcommands."""
+    """Appends the documentation of a command and of its subcommands to `lines`."""
     help_text = sections(program, words)
     about, _, usage = " ".join(help_text[""]).partition(" Usage: ")
     commands = [name for name, _ in help_text.get("Commands", []) if name != "help"]

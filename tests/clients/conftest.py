@@ -232,7 +232,8 @@ def locked(s3):
 
 @contextlib.contextmanager
 def refused(status, code=None):
-    """Expects an error response with this status and S3 code; for HEAD requests and 304 the code is the status."""
+    """Expects an error response with this HTTP status and S3 error code. Omit `code` for HEAD requests and for 304:
+    these responses have no body, so boto3 reports the status as the code."""
     with pytest.raises(ClientError) as caught:
         yield caught
     response = caught.value.response
@@ -303,7 +304,8 @@ class Raw:
         length=True,
         presign=None,
     ):
-        """`headers` are signed; `after` is added to the signed request and `drop` removed from it."""
+        """Signs and sends a request with `headers`. After signing, the headers in `after` are added, and the headers
+        named in `drop` are removed."""
         url = self.endpoint(datacenter) + path
         # Hide the body when presigning, because botocore would treat it as a form and add it to the URL.
         signed_body = body if presign is None else b""

@@ -1,4 +1,7 @@
-"""Access control: ACLs, policies, public access blocks and object ownership, for another account and anonymously."""
+"""Access control: ACLs, policies, public access blocks and object ownership.
+
+The tests check what another account and an anonymous client may do.
+"""
 
 import json
 
@@ -411,7 +414,7 @@ class TestPolicies:
             )
 
     def test_accounts_of_aws_are_accepted_as_principals(self, s3, bucket):
-        """Common templates contain accounts of AWS services; these get no access here."""
+        """Common policy templates name accounts of AWS services. Such a policy is accepted, but grants no access."""
         s3.put_bucket_policy(
             Bucket=bucket,
             Policy=policy(bucket, {"Action": "s3:PutObject", "Principal": {"AWS": "arn:aws:iam::127311923021:root"}}),

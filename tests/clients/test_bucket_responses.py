@@ -131,7 +131,7 @@ def test_unsupported_configurations_are_refused(s3, raw, bucket):
         body=b"<VersioningConfiguration><Status>Enabled</Status><MfaDelete>Maybe</MfaDelete></VersioningConfiguration>",
     )
     assert (response.status, response.code) == (400, "MalformedXML")
-    # EventBridge is refused, because accepting it would silently send no notifications.
+    # EventBridge is not supported. Its configuration is refused, so that the client does not expect notifications.
     with refused(501, "NotImplemented"):
         s3.put_bucket_notification_configuration(
             Bucket=bucket, NotificationConfiguration={"EventBridgeConfiguration": {}}
@@ -159,7 +159,7 @@ def test_bucket_tags_allow_the_characters_of_s3(s3, bucket, key, value, good):
 
 
 def test_a_lifecycle_returns_its_minimum_object_size(s3, raw, bucket):
-    """Terraform waits until the response contains the requested value."""
+    """After Terraform sets `TransitionDefaultMinimumObjectSize`, it polls until a response contains that value."""
     rules = {"Rules": [{"ID": "a", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}}]}
     for options, returned in (
         ({}, "all_storage_classes_128K"),
@@ -275,7 +275,7 @@ def test_documents_have_their_namespace(s3, raw, locked, query, root):
 
 
 def test_an_acl_without_the_owner_takes_no_right_from_him(s3, bob, bucket):
-    """The AWS guides grant access only to the log delivery group; the owner keeps full control."""
+    """The AWS guides set an ACL that names only the log delivery group. The bucket owner still keeps full control."""
     logs = 'uri="http://acs.amazonaws.com/groups/s3/LogDelivery"'
     s3.put_bucket_acl(Bucket=bucket, GrantWrite=logs, GrantReadACP=logs)
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", GrantRead="id=bob")

@@ -217,7 +217,7 @@ class TestListBuckets:
 
 
 class TestConfigurations:
-    """Responses for configurations that were never set, which tools request to refresh their state."""
+    """Bucket configurations, including those that were never set. Tools read all of them to refresh their state."""
 
     @pytest.mark.parametrize(
         "operation, code",

@@ -27,7 +27,7 @@ DIGESTS = {
     "XXHASH3": xxhash(XXHash.new_xxhash3_64),
     "XXHASH128": xxhash(XXHash.new_xxhash3_128),
 }
-# The checksums of b"123456789". The CRC values are the check values of the CRC catalogue.
+# The checksums of b"123456789". The CRC values are the standard check values from the catalogue of CRC algorithms.
 CHECKS = {
     "CRC32": b"\xcb\xf4\x39\x26",
     "CRC32C": b"\xe3\x06\x92\x83",

@@ -1,4 +1,4 @@
-"""Condition keys of the policy examples of AWS: bucket owner, caller, age of the signature, and conditional writes."""
+"""Condition keys that AWS uses in its example policies: bucket owner, caller, signature age, and conditional writes."""
 
 import datetime
 import json

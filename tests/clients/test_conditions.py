@@ -227,7 +227,8 @@ class TestComplete:
             self.complete(s3, bucket, IfMatch=OTHER)
 
     def test_a_key_changed_during_the_upload_conflicts(self, s3, bucket, etag):
-        # The condition is true again, but the object has changed since the upload began.
+        # In the first two cases, the condition holds when the upload completes. The request still fails, because the
+        # object was overwritten or deleted after the upload began.
         with refused(409, "ConditionalRequestConflict"):
             self.complete(s3, bucket, lambda: s3.put_object(Bucket=bucket, Key="k", Body=b"bytes"), IfMatch=etag)
         with refused(409, "ConditionalRequestConflict"):

@@ -1,6 +1,6 @@
 """The web console in a real browser, as an operator uses it: Debian's Chromium, controlled by Playwright.
 
-SCREENSHOTS=1 also writes the pictures of docs/console.md.
+With SCREENSHOTS=1, the tests also write the screenshots for docs/console.md.
 """
 
 import contextlib
@@ -61,8 +61,8 @@ class Console:
         self.page.goto(rest + "/ui")
 
     def note(self, message):
-        # Two errors that Chromium logs are expected: a failed response, such as the 403 for a wrong key, and a header
-        # that Chromium ignores without TLS.
+        # Two kinds of errors are expected. Chromium logs every error response, such as the 403 for a wrong secret key.
+        # It also logs that it ignores the Cross-Origin-Opener-Policy header on a connection without TLS.
         expected = ("Failed to load resource", "Cross-Origin-Opener-Policy header has been ignored")
         if message.type == "error" and not any(text in message.text for text in expected):
             self.problems.append(message.text)
@@ -94,7 +94,10 @@ class Console:
 
 @pytest.fixture
 def console(browser, cluster):
-    """Yields a function that opens a console and signs in, unless `keys` is None. Closes the consoles afterwards."""
+    """Yields a function that opens a console and signs in with `keys`. If `keys` is None, it does not sign in.
+
+    After the test, the fixture closes every console and checks that none has recorded a problem.
+    """
     opened = []
 
     def opens(keys=cluster.admin, rest=cluster.datacenters["dc-a"]["rest"], **options):

@@ -33,7 +33,7 @@ def test_copy_within_a_bucket(s3, bucket, source):
         "no-cache",
         1,
     )
-    assert "StorageClass" not in got  # the storage class is that of the request, not of the source
+    assert "StorageClass" not in got  # a copy does not inherit the storage class of its source
 
 
 def test_copy_to_another_bucket(s3, source):

@@ -217,7 +217,7 @@ def test_an_upload_lives_where_it_was_begun(cluster, s3, far, bucket):
     cluster.settle()
     assert [entry["UploadId"] for entry in s3.list_multipart_uploads(Bucket=bucket)["Uploads"]] == [upload]
     assert "Uploads" not in far.list_multipart_uploads(Bucket=bucket)
-    # Other datacenters forward the request to the datacenter of the upload.
+    # Other datacenters forward requests for the upload to the datacenter in which it was created.
     second = far.upload_part(**named, PartNumber=2, Body=b"b")["ETag"]
     assert [entry["PartNumber"] for entry in far.list_parts(**named)["Parts"]] == [1, 2]
     parts = {"Parts": [{"PartNumber": 1, "ETag": first}, {"PartNumber": 2, "ETag": second}]}

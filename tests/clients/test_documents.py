@@ -2,11 +2,11 @@
 
 A code block is run if it starts with ```sh or ```python. These marks on the same line change how it is run:
 
-- `no-test`: not run, because it needs another machine or root;
-- `background`: one command, started and left running;
-- `needs=TOOL`: not run where TOOL is not installed.
+- `no-test`: the block is not run, because it needs another machine or root;
+- `background`: the block is a single command, which is started and left running;
+- `needs=TOOL`: the block is run only if TOOL is installed.
 
-The pages use ports from 9000 on. The test replaces them by free ports, and passes
+The pages use ports from 9000 to 9299. The test replaces them with free ports, and passes
 `--port-base` to the commands that create a cluster.
 """
 
@@ -39,7 +39,7 @@ def blocks(page):
 
 
 def script(pages, port_base, path):
-    """One shell script of all blocks. Each block prints its location first, to identify failures."""
+    """Joins the blocks into one shell script. Each block first prints its page and line, to locate a failure."""
     lines = ["set -euo pipefail", "trap 'kill $(jobs -p) 2> /dev/null; wait' EXIT"]
     for page in pages:
         for language, marks, code, line in blocks(page):

@@ -1,4 +1,4 @@
-"""Encryption with keys of the client (SSE-C) or the server (SSE-S3, SSE-KMS), and default encryption of buckets."""
+"""Encryption with client keys (SSE-C) or server keys (SSE-S3, SSE-KMS), and the default encryption of a bucket."""
 
 import base64
 import hashlib

@@ -127,7 +127,7 @@ def test_a_session_ends_with_its_time(node):
     with refused(403, "ExpiredToken"):
         node.client("sts", *session_keys).get_caller_identity()
 
-    # Only the token has expired: the long-term keys still work and can request a new one.
+    # Only the session has expired. The long-term access key still works and can request a new session.
     assert body(s3.get_object(Bucket=name, Key="k")) == b"x"
     given = node.client("sts", *keys).get_session_token(DurationSeconds=SHORTEST_LIFE_S)["Credentials"]
     session = node.client("s3", given["AccessKeyId"], given["SecretAccessKey"], given["SessionToken"])

@@ -1,4 +1,4 @@
-"""Uploads by browser forms (POST policy), signed by boto3 and sent by requests or curl."""
+"""Uploads through browser forms (POST policy). boto3 signs the forms, and the `requests` library or curl sends them."""
 
 import base64
 import datetime
@@ -17,7 +17,7 @@ TAGS = "<Tagging><TagSet><Tag><Key>colour</Key><Value>blue</Value></Tag></TagSet
 
 
 class Form:
-    """Signs a form for `bucket` with the keys of the client `s3`, and posts it."""
+    """Signs a form for `bucket` with the credentials of the client `s3`, and posts it."""
 
     def __init__(self, s3, bucket):
         self.s3, self.bucket = s3, bucket

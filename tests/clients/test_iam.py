@@ -1,4 +1,4 @@
-"""Users, access keys, groups, roles and policies of an account in the IAM API, and their permissions in S3."""
+"""The IAM API: users, access keys, groups, roles and policies of an account, and the S3 permissions that result."""
 
 import concurrent.futures
 import json
@@ -475,7 +475,7 @@ def test_no_policy_of_an_account_reaches_its_root_or_its_administrators(cluster)
                 getattr(clerk, call)(**name, **fields)
     with refused(409, "EntityAlreadyExists"):
         clerk.create_user(UserName=root)
-    # The root user, the administrator and the clerk can each still list their own access keys.
+    # The users `root`, `helper` and "clerk" can each still list their own access keys.
     assert administrator.list_access_keys(UserName=root)["AccessKeyMetadata"][0]["AccessKeyId"] == keys[root][0]
     assert (
         client_of(cluster, "iam", keys[helper]).list_access_keys()["AccessKeyMetadata"][0]["AccessKeyId"]
@@ -597,7 +597,7 @@ def test_encrypted_objects_need_rights_to_their_key(cluster, s3, iam, user, buck
     s3.put_object(Bucket=bucket, Key="named", Body=b"x", **named)
     s3.put_object(Bucket=bucket, Key="plain", Body=b"x")
 
-    # The default key can be used unless a policy denies it; other keys need a permission.
+    # The default KMS key can be used unless a policy denies it. Any other KMS key must be allowed explicitly.
     may(("Allow", "s3:*"))
     assert body(client.get_object(Bucket=bucket, Key="kms")) == b"x"
     client.put_object(Bucket=bucket, Key="new", Body=b"x", **kms)
@@ -630,7 +630,7 @@ def test_encrypted_objects_need_rights_to_their_key(cluster, s3, iam, user, buck
             call()
     with refused(403):
         client.head_object(Bucket=bucket, Key="kms", ChecksumMode="ENABLED")
-    # Default encryption of the bucket needs the same permission as an explicit request.
+    # A write that is encrypted by the bucket's default needs the same KMS permission as one that requests encryption.
     rule = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}]}
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=rule)
     with refused(403, "AccessDenied"):

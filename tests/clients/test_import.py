@@ -1,7 +1,9 @@
-"""Imports from MinIO, SeaweedFS and Garage, all unmodified. The programs are taken from the PATH, or installed
-once from conda-forge with micromamba; where neither is possible, the tests are reported as skipped.
+"""Imports from unmodified MinIO, SeaweedFS and Garage servers.
 
-FULL=1 imports 50,000 objects, and compares the speed with that of rclone."""
+Each program is taken from the PATH, or installed once from conda-forge with micromamba. If neither is possible, the
+tests that need it are skipped.
+
+With FULL=1, the tests import 50,000 objects and compare the speed of an import with the speed of rclone."""
 
 import contextlib
 import datetime
@@ -52,7 +54,7 @@ def program(name):
 
 
 class Store:
-    """Another S3 store, the source of an import, running as a child process."""
+    """The S3 store from which a test imports. It runs as a child process."""
 
     def __init__(self, words, endpoint, directory, keys=KEYS, env=None):
         self.endpoint, self.keys = endpoint, keys
@@ -172,7 +174,8 @@ def put_all(client, bucket, objects):
 def assert_moved(client, bucket, listed, objects, written):
     """Checks the contents of an imported bucket.
 
-    `listed` is its listing at the source. `objects` was stored by `put_all`, and `written` by clients during the move.
+    `listed` is the listing of the source bucket. `objects` and `written` map keys to contents. `objects` holds what was
+    stored in the source before the import, and `written` holds what the clients wrote during the import.
     """
     here = all_objects(client, bucket)
     assert set(here) == set(listed) | set(written)
@@ -195,7 +198,7 @@ def assert_moved(client, bucket, listed, objects, written):
 
 
 class Clients:
-    """Eight clients that continuously read `objects` and write their own keys."""
+    """Eight clients that continuously read from `objects` and write new objects, each client under its own prefix."""
 
     def __init__(self, s3, bucket, objects):
         self.s3, self.bucket, self.objects = s3, bucket, [item for item in objects.items() if len(item[1]) < MIB]
@@ -226,7 +229,7 @@ class Clients:
 
 @contextlib.contextmanager
 def working_clients(s3, bucket, objects):
-    """Runs `Clients` during the `with` block and for one more round after it. Fails if any request failed."""
+    """Runs `Clients` during the `with` block, then until each has finished another round. Fails if a request failed."""
     clients = Clients(s3, bucket, objects)
     [thread.start() for thread in clients.threads]
     try:

@@ -209,7 +209,7 @@ class TestObjectStore:
 
 
 class TestSeaweed:
-    """The SeaweedFS client at the REST port: assign, write, look up, read and delete blobs."""
+    """The SeaweedFS client uses the REST port to assign file ids, and to write, look up, read and delete blobs."""
 
     def test_a_blob_is_written_read_and_deleted(self, weed, tmp_path):
         path = tmp_path / "picture.bin"

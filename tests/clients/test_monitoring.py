@@ -52,7 +52,7 @@ class Separate:
     """A cluster with one process for each datacenter, so that one of them can be stopped."""
 
     def __init__(self, directory, disks=None):
-        """`disks` maps a datacenter to the mount point of its own file system, if it has one."""
+        """`disks` maps datacenter names to mount points. Each of these datacenters stores its data there."""
         self.disks = disks or {}
         self.program = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
         self.directory, base = directory, free_ports()
@@ -76,7 +76,7 @@ class Separate:
             time.sleep(0.1)
 
     def get(self, datacenter, path):
-        """The body, or None while the node does not respond with 200."""
+        """Returns the response body, or None if the node is unreachable or responds with an error."""
         try:
             with urllib.request.urlopen(self.rest[datacenter] + path, timeout=10) as response:
                 return response.read().decode()
@@ -95,7 +95,7 @@ class Separate:
         )
 
     def scrape(self):
-        """What Prometheus would store now: each series with the labels of its target, and its value."""
+        """Returns the current value of every series. As in Prometheus, each series gets the labels of its target."""
         series = {}
         for name in DATACENTERS:
             target = f'datacenter="{name}",instance="{name}-1",job="meridian"'
@@ -111,8 +111,11 @@ class Separate:
 
     @contextlib.contextmanager
     def cut(self, name):
-        """Disconnects a datacenter with `meridian drill`; all nodes keep running. Yields a scrape taken meanwhile."""
-        self.cli("replication", "status")  # a drill begins only when all links work
+        """Disconnects the datacenter `name` with `meridian drill`. All nodes keep running.
+
+        Yields a scrape that was taken while the datacenter was disconnected.
+        """
+        self.cli("replication", "status")  # retried until all links work, which a drill requires
         words = ["drill", "--lose", name, "--for", "10m", "--force", "--dir", self.directory]
         line = [self.program, *map(str, words), "--ready-file", str(self.directory / "ready.json")]
         drill = subprocess.Popen(line, stdout=subprocess.DEVNULL)
@@ -125,7 +128,7 @@ class Separate:
     def scrape_with_links_down(self, count):
         """Returns the first scrape in which exactly `count` links are down.
 
-        The number may change again later, while the datacenters try to relay through a third one.
+        A later scrape may show a different number, because disconnected datacenters try to relay through a third one.
         """
         series = {}
 
@@ -146,7 +149,7 @@ class Separate:
 
 @pytest.fixture(scope="module")
 def separate(tmp_path_factory):
-    """dc-b gets a small tmpfs as its disk, if this machine allows mounting one."""
+    """A `Separate` cluster. If this machine allows mounting a tmpfs, dc-b stores its data on a small one."""
     disk = tmp_path_factory.mktemp("disk")
     with contextlib.ExitStack() as stack:
         has_disk = (
@@ -229,7 +232,7 @@ def test_every_metric_of_the_rules_and_the_dashboard_exists(healthy):
 
 
 def test_every_panel_shows_something(healthy, tmp_path):
-    """Every query must return a series; an empty result means that it has wrong labels.
+    """Every query of the dashboard must return a series. An empty result means that the query uses wrong labels.
 
     No request has failed yet, so filters for 5xx responses are changed to match any status.
     """

@@ -1,8 +1,11 @@
-"""Common programs on a mounted bucket: git, make, rsync, SQLite, tar, vim and fio. What they write is read through S3
-and through a mount in another datacenter. Tools that are not installed are reported as skipped, and so is everything
-where FUSE is missing. tests/tests/mount.rs tests single operations and failures.
+"""Runs common programs on a mounted bucket: git, make, rsync, SQLite, tar, vim and fio.
 
-FULL=1 also compares the speed with rclone, and measures listings of many files."""
+The files that they write are read back through S3 and through a mount in another datacenter. A test is skipped if its
+program is not installed. All tests are skipped if FUSE is missing. Single operations and failures are tested in
+tests/tests/mount.rs.
+
+With FULL=1, the tests also compare the speed of a mount with rclone, and measure how long it takes to list many files.
+"""
 
 import os
 import select
@@ -24,7 +27,7 @@ pytestmark = pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="FUS
 
 
 class Mount:
-    """A mount by a process of its own."""
+    """A bucket that is mounted by a `meridian mount` child process."""
 
     def __init__(self, cluster, source, directory, *words):
         directory.mkdir(exist_ok=True)
@@ -57,14 +60,14 @@ class Mount:
 @pytest.fixture
 def disk(cluster, bucket, tmp_path):
     """The test's bucket, mounted in dc-a."""
-    cluster.settle()  # the bucket is known everywhere
+    cluster.settle()  # wait until every datacenter knows the bucket
     with Mount(cluster, bucket, tmp_path / "disk", "--datacenter", "dc-a") as directory:
         yield directory
 
 
 @pytest.fixture
 def elsewhere(cluster, bucket, tmp_path):
-    """Mounts the same bucket in dc-b, after everything has arrived there."""
+    """Yields a function that waits for replication and then mounts the test's bucket in dc-b."""
     mounts = []
 
     def mount():
@@ -79,7 +82,7 @@ def elsewhere(cluster, bucket, tmp_path):
 
 @pytest.fixture
 def project(tmp_path):
-    """A repository with a program in C of several files."""
+    """A git repository that contains a C program with several source files."""
     root = tmp_path / "project"
     (root / "src").mkdir(parents=True)
     numbers = range(8)
@@ -292,8 +295,8 @@ def test_the_speed_of_a_large_file_beside_rclone(cluster, bucket, tmp_path):
         with Mount(cluster, bucket, tmp_path / "disk", "--datacenter", "dc-a") as disk:
             measure("mount write", "dd", f"if={source}", f"of={disk}/mount{turn}", "bs=1M", "conv=fsync", "status=none")
     run("sync")  # Otherwise the kernel writes the source file to the disk during some of the reads.
-    # A read is short, so its time varies more than that of a write and needs more turns. Both readers write a new file,
-    # because overwriting one is slower.
+    # Reads are shorter than writes and their times vary more, so they are measured more often. `target` is deleted
+    # after each read, because overwriting an existing file would slow down the next reader.
     for _ in range(9):
         measure("rclone read", tool("rclone"), "copyto", f"m:{bucket}/mount0", target)
         target.unlink()

@@ -424,7 +424,7 @@ class TestLists:
         assert [part["PartNumber"] for part in page["Parts"]] == [3, 7] and not page["IsTruncated"]
 
     def test_a_page_past_the_last_part_has_no_next(self, s3, upload):
-        """Some paginators, such as that of the AWS SDK for JavaScript, continue until the response has no marker."""
+        """Some clients, such as the AWS SDK for JavaScript, request further pages until a response has no marker."""
         assert "NextPartNumberMarker" not in s3.list_parts(**upload.named)
         upload.part(1, b"x")
         page = s3.list_parts(**upload.named, PartNumberMarker=1)

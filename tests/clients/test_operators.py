@@ -45,7 +45,7 @@ def test_a_list_is_a_table_or_json(cluster, words):
     "words", [*LISTS, ["completion", "bash"], ["replication", "status", "--watch", "100ms"]], ids=" ".join
 )
 def test_a_closed_pipe_is_not_an_error(cluster, words):
-    """Otherwise a pipeline such as `meridian … | head -1` would fail in a script with `set -o pipefail`."""
+    """If a closed pipe were an error, `meridian … | head -1` would fail in a script that uses `set -o pipefail`."""
     line = [cluster.program, *words, "--ready-file", str(cluster.ready_file)]
     with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         process.stdout.close()
@@ -87,7 +87,10 @@ def test_the_reference_names_every_metric_and_setting(cluster):
 
 @pytest.mark.parametrize("silent", [2, 3])
 def test_another_datacenter_is_queried_when_the_first_does_not_respond(cluster, tmp_path, silent):
-    """Of the `silent` datacenters, the first refuses connections. The others accept them but never respond."""
+    """`silent` is the number of datacenters that do not respond.
+
+    The first of them refuses connections. The others accept connections but never send a response.
+    """
     with contextlib.ExitStack() as stack:
         listeners = [stack.enter_context(socket.socket()) for _ in range(silent)]
         for listener in listeners:

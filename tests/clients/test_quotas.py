@@ -26,14 +26,14 @@ def counted(cluster, s3):
 
 
 def is_quota_accepted(cluster, bucket):
-    """A node refuses quotas until it knows that all datacenters understand them."""
+    """Tries to change the quota of `bucket`. A node refuses this until it knows that all datacenters support quotas."""
     line = [cluster.program, "bucket", "set", bucket, "--quota", "none", "--ready-file", str(cluster.ready_file)]
     return subprocess.run(line, capture_output=True, timeout=60).returncode == 0
 
 
 @pytest.fixture
 def account(cluster, clients):
-    """A new user with a client."""
+    """Creates a user. Returns its name and an S3 client with its credentials."""
     name = fresh_name()
     cluster.cli("user", "create", name, "--access-key", name.upper(), "--secret-key", "secret", "--id", name)
     client = clients.session.client(

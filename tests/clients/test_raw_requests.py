@@ -1,4 +1,4 @@
-"""Requests that no library sends: malformed headers, lengths, encodings and documents."""
+"""Requests that no library sends: malformed headers, lengths, encodings and request bodies."""
 
 import socket
 import urllib.parse
@@ -234,7 +234,7 @@ def test_unsupported_methods_of_subresources_are_refused(raw, bucket, key, name)
         if letter not in METHODS[key][name]:
             response = raw(method, f"/{bucket}{key}?{name}", body=b"<a/>" if method in ("PUT", "POST") else b"")
             if (key, name, method) == ("/k", "uploads", "GET"):
-                # AWS S3 also responds to this case with 400 instead of 405.
+                # This is an exception: like AWS S3, Meridian responds with 400 instead of 405.
                 assert (response.status, response.code) == (400, "InvalidRequest")
                 continue
             assert (response.status, response.code) == (405, "MethodNotAllowed"), (method, response.body)

@@ -1,4 +1,4 @@
-"""Contents of responses: elements of errors, order of XML elements, and S3 features that are not supported."""
+"""Contents of responses: the details in error responses, the order of XML elements, and unsupported S3 features."""
 
 import xml.etree.ElementTree as ElementTree
 

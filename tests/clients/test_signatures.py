@@ -179,7 +179,10 @@ class TestPresigned:
         assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {"a": "1"}
 
     def test_headers_in_the_query_apply(self, raw, s3, bucket):
-        """The AWS SDK for JavaScript moves headers into the query, and adds the checksum of an empty body."""
+        """When the AWS SDK for JavaScript presigns a URL, it moves the headers into the query string.
+
+        It also adds the checksum of an empty body. That checksum must not cause the upload to fail.
+        """
         said = "x-amz-acl=public-read&x-amz-meta-colour=dark%20blue&x-amz-storage-class=GLACIER_IR&x-amz-tagging=a%3D1%26b%3D2"
         nothing = "x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32"
         assert raw("PUT", f"/{bucket}/k?{said}&{nothing}&x-id=PutObject", body=b"bytes", presign=60).status == 200
@@ -328,7 +331,10 @@ def test_a_signature_may_use_the_date_header(raw, thing):
 
 
 class TestVersion2:
-    """Signature Version 2. boto3 uses it for presigned URLs in the oldest AWS regions, and otherwise if configured."""
+    """Signature Version 2.
+
+    boto3 uses it by default for presigned URLs in the oldest AWS regions. It can be configured for other requests too.
+    """
 
     @pytest.fixture(scope="class")
     def client(self, cluster):

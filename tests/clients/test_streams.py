@@ -1,4 +1,7 @@
-"""Bodies in signed chunks, as the SDKs for Java, Go and others send them. boto3 can't, so they are built here."""
+"""Tests uploads whose body is sent in signed chunks, as the SDKs for Java, Go and others do.
+
+boto3 can't sign chunks, so this file builds the requests itself.
+"""
 
 import base64
 import binascii
@@ -149,7 +152,7 @@ UNSIGNED_BODY = (
 
 
 def over_http2(raw):
-    """Like `raw.send`, but with curl over HTTP/2."""
+    """Returns a function that works like `raw.send`, but sends the request with curl over HTTP/2."""
 
     def send(method, path, headers, content=b"", datacenter="dc-a"):
         words = [

@@ -1,5 +1,7 @@
-"""Common S3 tools, unmodified: AWS CLI, s3cmd, rclone, restic and curl. Tools that are not installed are reported as
-skipped."""
+"""Runs common S3 tools, unmodified, against a cluster: AWS CLI, s3cmd, rclone, restic and curl.
+
+If a tool is not installed, its tests are reported as skipped.
+"""
 
 import filecmp
 import hashlib

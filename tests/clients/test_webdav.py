@@ -1,4 +1,4 @@
-"""WebDAV at the REST port: the litmus suite, rclone, and the permissions of users."""
+"""Tests WebDAV at the REST port with direct requests, the litmus suite and rclone, and checks users' permissions."""
 
 import base64
 import hashlib

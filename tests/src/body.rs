@@ -1,5 +1,5 @@
-//! Bodies that identify their write: each contains the write's number and a hash of its key. A body can therefore be
-//! checked without a copy of what was written.
+//! Generates object bodies that identify the write that stored them. Each body contains the write's number and a hash
+//! of its key. A body can therefore be checked without a copy of what was written.
 //!
 //! ```text
 //! magic 8 | number u64 LE | size u64 LE | FNV-1a of the key u64 LE | pseudo-random bytes of number and key
@@ -25,7 +25,8 @@ pub fn describing_body(key: &str, number: u64, size: usize) -> Bytes {
     let mut word = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ key_hash(key);
     while body.len() < size {
         word = word.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        // The low bits of such a sequence repeat quickly, which would make neighbouring sections similar.
+        // The low bits of a linear congruential generator repeat quickly, which would make neighbouring sections of the
+        // body similar. So mix the high bits into them.
         body.extend_from_slice(&(word ^ (word >> 29)).to_le_bytes());
     }
     body.truncate(size);
@@ -35,7 +36,7 @@ pub fn describing_body(key: &str, number: u64, size: usize) -> Bytes {
 /// Returns the number of the write of `key` that a body belongs to.
 ///
 /// # Errors
-/// Says what is wrong if the body is not exactly that of a write of `key`.
+/// The body differs from what `describing_body` generates for `key`. The error describes the difference.
 pub fn number_of_body(key: &str, body: &[u8]) -> Result<u64, String> {
     if body.len() < BODY_SIZE_MIN || !body.starts_with(MAGIC) {
         let start = &body[..body.len().min(BODY_SIZE_MIN)];

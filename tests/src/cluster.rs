@@ -18,13 +18,13 @@ use crate::tls::{HttpClient, http_client};
 
 /// The file that `dev` writes into the cluster's directory once everything is ready.
 const DEV_READY_FILE: &str = "dev-ready.json";
-/// Timeout of the start of a cluster. Generous, because the machine may be busy with other tests.
+/// How long a cluster may take to become ready. The timeout is long, because the machine may be busy with other tests.
 const READY_DEADLINE: Duration = Duration::from_secs(90);
 
 /// Which processes make up a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// All datacenters in one `meridian dev`.
+    /// One `meridian dev` process runs all datacenters.
     Dev,
     /// One `meridian node` process per node.
     Nodes,
@@ -38,10 +38,10 @@ pub struct ClusterOptions {
     pub nodes: u16,
     pub racks: u16,
     pub partitions: u16,
-    /// The cluster's default replica code; `None`: every datacenter has every byte.
+    /// The cluster's default replica code. With `None`, every datacenter keeps a copy of every object.
     pub code: Option<&'static str>,
-    /// The binary that creates the cluster and runs its nodes; `None`: the binary under test. `set_program` overrides
-    /// it for one process.
+    /// The binary that creates the cluster and runs its nodes. `None` selects the binary under test. `set_program`
+    /// overrides it for one process.
     pub program: Option<PathBuf>,
     /// The name of a process, and a command such as `strace` under which it runs. Only for `Shape::Nodes`.
     pub wrapper: Option<(String, Vec<String>)>,
@@ -49,9 +49,9 @@ pub struct ClusterOptions {
     pub lifecycle_day_seconds: Option<u64>,
     /// Whether clients use TLS, with the cluster's own CA.
     pub tls: bool,
-    /// The directory of the cluster; `None`: a temporary one.
+    /// The directory of the cluster. With `None`, a temporary directory is used.
     pub directory: Option<PathBuf>,
-    /// The directory for the logs of the processes; `None`: beside the data.
+    /// The directory for the logs of the processes. With `None`, the logs are written beside the data.
     pub logs: Option<PathBuf>,
 }
 
@@ -87,7 +87,8 @@ pub struct Cluster {
 }
 
 struct Process {
-    /// The name of the datacenter if it has one node, otherwise the name of the node. "dev" for `Shape::Dev`.
+    /// The name of the datacenter if it has one node, otherwise the name of the node. With `Shape::Dev`, the name is
+    /// "dev".
     name: String,
     child: Option<Child>,
     /// Whether `child` is a wrapper command such as `strace`. A wrapper starts the node as its child, or replaces
@@ -213,7 +214,8 @@ impl Cluster {
             .output()?;
         check(&output)?;
         self.read_ready_file()?;
-        // A stopping node normally waits so that load balancers notice. Tests have none, so turn this delay off.
+        // A node normally delays its shutdown, so that load balancers have time to notice it. Tests have no load
+        // balancer, so turn this delay off.
         self.nodes().iter().try_for_each(|node| set_timing(self, node, "stop_notice_ms", 0))
     }
 
@@ -270,8 +272,8 @@ impl Cluster {
         self.directory.join(datacenter).join(node["name"].as_str().expect("a node has a name"))
     }
 
-    /// Looks up a node in the ready file, and returns its datacenter's name and its entry. The name of a datacenter
-    /// selects its first node.
+    /// Looks up a node in the ready file (`ready.json`, which lists the cluster's nodes, addresses and access key).
+    /// Returns the name of the node's datacenter and the node's entry. The name of a datacenter selects its first node.
     fn entry(&self, name: &str) -> (&str, &Value) {
         let entries = self.ready["datacenters"].as_array().expect("a ready file lists datacenters");
         let mut found = entries.iter().flat_map(|dc| {
@@ -316,7 +318,7 @@ impl Cluster {
         self.entry(name).1["rest"].as_str().expect("ready files hold texts").to_owned()
     }
 
-    /// Starts the process of a datacenter (or "dev") again.
+    /// Starts or restarts a process. `name` is one of the names that `nodes` returns, or "dev".
     pub fn spawn(&mut self, name: &str) -> Result<()> {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_path(name)?)?;
         let mut command = self.command(name);
@@ -343,7 +345,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a node whose files `meridian node add` or `node replace` has written.
+    /// Starts a new node. Call it after `meridian node add`, `node replace` or `dc add` has written the node's files.
     pub fn join(&mut self, name: &str) -> Result<()> {
         self.read_ready_file()?;
         self.processes.push(Process::new(name));
@@ -400,7 +402,7 @@ impl Cluster {
         Ok(directory.join("log"))
     }
 
-    /// The log of a datacenter's process.
+    /// The log of the process `name`.
     pub fn log(&self, name: &str) -> String {
         let mut text = String::new();
         if let Ok(path) = self.log_path(name)
@@ -415,7 +417,7 @@ impl Cluster {
         self.processes.iter_mut().find(|process| process.name == name).expect("a process of this cluster")
     }
 
-    /// The process id of a datacenter's node (or of "dev").
+    /// The process id of the process `name`. For a wrapped node, this is the id of the node itself.
     pub fn pid(&self, name: &str) -> Option<u32> {
         self.processes.iter().find(|process| process.name == name)?.pid()
     }
@@ -462,7 +464,8 @@ impl Cluster {
         process.wait()
     }
 
-    /// Waits until `/readyz` succeeds for all datacenters of the running processes.
+    /// Waits until `/readyz` succeeds on every running node. With `Shape::Dev`, only the first node of each datacenter
+    /// is checked.
     pub async fn wait_ready(&self) -> Result<()> {
         let running: Vec<String> = match self.options.shape {
             Shape::Dev => self.datacenters(),

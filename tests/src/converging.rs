@@ -49,7 +49,7 @@ pub async fn replicate(cluster: &Cluster, via: &str, origins: &[&str], destinati
     }
 }
 
-/// Waits until `more` further requests were served, or a client has found a fault.
+/// Waits until the number of served requests has grown by `more`, or until a client has found a fault.
 ///
 /// # Errors
 /// The requests were not served within `NOTICE_DEADLINE`.
@@ -88,7 +88,7 @@ pub fn is_ok(screen: &ReplicationScreen, from: &str, to: &str) -> Result<bool> {
     Ok(screen.lag(from, to)?.state == "ok")
 }
 
-/// Whether the log and the bytes of `from` reach `to` through another datacenter.
+/// Whether a third datacenter relays the replication log and the object data from `from` to `to`.
 pub fn is_relayed(screen: &ReplicationScreen, from: &str, to: &str) -> Result<bool> {
     Ok(screen.lag(from, to)?.state == "relayed")
 }

@@ -7,15 +7,15 @@ use serde_json::Value;
 
 use crate::{Cluster, command_at};
 
-/// How long the command and its repetitions may take on a machine that is busy with other tests.
+/// How long the command, including retries, may take on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Runs `dc forget` in the datacenter `via`, and returns its JSON output for the last of the `lost` datacenters. The
-/// command refuses while a lost datacenter still counts as reachable, so it is retried. It writes the lists of lost
-/// writes to `NAME-lost.jsonl` in the cluster's directory.
+/// command refuses while a lost datacenter still counts as reachable, so it is retried. For each lost datacenter, the
+/// command lists the lost writes in `NAME-lost.jsonl` in the cluster's directory.
 ///
 /// # Errors
-/// The command fails for another reason, or does not end.
+/// The command fails for a reason other than a reachable datacenter, or does not succeed within `DEADLINE`.
 pub async fn forget(cluster: &Cluster, via: &str, lost: &[&str]) -> Result<Value> {
     let report = match lost {
         [only] => cluster.directory().join(format!("{only}-lost.jsonl")),

@@ -1,4 +1,5 @@
-//! Records what clients know of their mutations, and derives which values a reader may find.
+//! Records the mutations (writes and deletes) that clients send, and their outcomes. From this history, the ledger
+//! derives which values a read may return.
 //!
 //! Each key is modelled as a register. A mutation lasts from its request to its response, measured on a logical clock.
 //! A mutation with an unknown outcome may take effect at any moment until `settle` is called. Mutation B is *later*
@@ -37,7 +38,7 @@ pub struct Ticket {
     index: usize,
 }
 
-/// The place and time of a read.
+/// The datacenter and the time of a read.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
     pub datacenter: &'a str,
@@ -56,7 +57,8 @@ struct Mutation {
     begun: Moment,
     ended: Option<Moment>,
     outcome: Outcome,
-    /// When a reader in `datacenter` first found a later value than this one.
+    /// When a read in `datacenter` first returned another value although this mutation had ended before the read began.
+    /// Reads that begin afterwards must not return this mutation's value.
     overtaken: Option<Moment>,
 }
 
@@ -74,7 +76,7 @@ struct State {
     numbers: u64,
     acknowledged: u64,
     keys: BTreeMap<String, Vec<Mutation>>,
-    /// Reads with a response, by key.
+    /// The reads that received a response, by key.
     reads: BTreeMap<String, Vec<Read>>,
 }
 
@@ -96,14 +98,14 @@ impl Ledger {
         self.state.lock().expect("no ledger call panics while it holds the lock")
     }
 
-    /// A number that no other write has.
+    /// Returns a new, unique number for a write.
     pub fn number(&self) -> u64 {
         let mut state = self.state();
         state.numbers += 1;
         state.numbers
     }
 
-    /// Records that a write of `number`, or a delete, is about to be sent.
+    /// Records that a mutation is about to be sent. `value` is the number of the write, or `None` for a delete.
     pub fn begin(&self, datacenter: &str, key: &str, value: Option<u64>) -> Ticket {
         let mut state = self.state();
         let begun = state.tick();
@@ -119,7 +121,8 @@ impl Ledger {
         Ticket { key: key.to_owned(), index: mutations.len() - 1 }
     }
 
-    /// Records the outcome of a mutation, after its response or without one.
+    /// Records the outcome of a mutation. Call it when the response has arrived, or when the request has failed without
+    /// a response.
     pub fn finish(&self, ticket: &Ticket, outcome: Outcome) {
         let mut state = self.state();
         let now = state.tick();
@@ -151,7 +154,8 @@ impl Ledger {
         self.state().keys.keys().cloned().collect()
     }
 
-    /// Whether the newest value of a key may be from another datacenter whose replication the test has not waited for.
+    /// Whether the newest value of a key may have been written in another datacenter, by a mutation that is not known
+    /// to be replicated to the reader's datacenter.
     pub fn may_have_come_from_elsewhere(&self, key: &str, reader: Reader<'_>) -> bool {
         let state = self.state();
         state.keys.get(key).into_iter().flatten().any(|mutation| {
@@ -165,7 +169,7 @@ impl Ledger {
     /// `datacenter` alone, and only the reads in `datacenter`. Returns the number of keys that were checked.
     ///
     /// # Errors
-    /// The first key whose history has no valid order.
+    /// The history of a key has no valid order. The error names the first such key.
     pub fn check_linearizable(&self, datacenter: &str) -> Result<usize, String> {
         let state = self.state();
         let mut checked = 0;

@@ -1,6 +1,6 @@
-//! The linearizability checker (C1). It tests whether the operations on one key have an order that is consistent with
-//! what every client observed (Herlihy and Wing 1990). It uses the search of Wing and Gong (1993), and caches states
-//! like Lowe (2017).
+//! The linearizability checker (C1 in docs/rules.md). It tests whether the operations on one key have an order that is
+//! consistent with what every client observed (Herlihy and Wing 1990). It uses the search of Wing and Gong (1993), and
+//! caches states like Lowe (2017).
 //!
 //! The key is a register: a write sets it, a delete clears it, a read returns its value. Each operation takes effect at
 //! one moment between its start and its end. If its response was lost, it takes effect at any moment after its start,
@@ -72,7 +72,8 @@ pub fn check_linearizable(history: &[Operation]) -> Result<(), String> {
             (furthest, furthest_count) = (Some(state.clone()), count);
         }
         let may_be_next = |index: &&usize| operations[**index].begun <= limit;
-        // A read of the current value changes nothing, so it can always be the next one.
+        // A read that returns the current value does not change the register. If such a read may be next, take it and
+        // try no other order.
         let fits = |index: &&usize| operations[**index].action == Action::Read(state.value);
         let nexts: Vec<State> = match left.iter().filter(may_be_next).find(fits) {
             Some(read) => vec![state.with(*read, state.value)],

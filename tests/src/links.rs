@@ -1,7 +1,7 @@
 //! A cluster whose datacenters are connected by links that a test can cut, slow down and break.
 //!
 //! In each node's configuration, the addresses of nodes in other datacenters are replaced by the addresses of proxies
-//! in the test process. Every ordered pair of datacenters has its own proxies, so a test can fail the requests of one
+//! in the test process. Every ordered pair of datacenters has its own proxies, so a test can make requests fail in one
 //! direction only. A response travels on the link of its request. Clients and the command line connect directly.
 //!
 //! Invariants: all traffic between datacenters passes through a proxy, and no other traffic does.
@@ -26,7 +26,8 @@ pub struct LinkedCluster {
 }
 
 impl LinkedCluster {
-    /// Creates a cluster of nodes with links, starts it and waits until every datacenter is ready.
+    /// Creates a cluster with one process per node and with proxies between its datacenters, starts it, and waits until
+    /// every datacenter is ready.
     ///
     /// # Errors
     /// No port is available, or a node does not start.

@@ -1,8 +1,9 @@
 //! Clients that write, overwrite, delete, upload in parts and read concurrently. They record the outcomes in a
 //! `Ledger`, which decides which values a read may return.
 //!
-//! Invariants: a healthy cluster accepts every request, so a 4xx is a fault of the cluster; after a crash, a client
-//! continues its multipart upload, which S3 guarantees to be possible; every value that is read is checked.
+//! Invariants: a healthy cluster accepts every request, so a 4xx is a fault of the cluster; after a server has crashed,
+//! a client continues its multipart upload, because S3 guarantees that an upload survives; every value that is read is
+//! checked.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -27,13 +28,13 @@ const UPLOAD_KEYS: u64 = 2;
 const SHARED_KEYS: u64 = 12;
 /// The minimum size of all parts except the last, in bytes.
 const PART_SIZE_MIN: usize = 5 << 20;
-/// Timeout of waits for progress of the load.
+/// How long `Load::acknowledged` and `Load::until` wait.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Pause before a client retries a server that does not respond.
 const GONE_PAUSE: Duration = Duration::from_millis(25);
 
-/// The outcome of a request, from its response or the error.
+/// Derives the outcome of a request from its response, or from the error if there is no response.
 pub fn outcome_of(response: &Result<HttpResponse>) -> Outcome {
     match response {
         Ok(response) if response.status.is_success() => Outcome::Acknowledged,
@@ -80,7 +81,8 @@ pub struct LoadClient {
     trouble: Trouble,
 }
 
-/// The last response that was not an acknowledgement, to explain why a load makes no progress.
+/// The last response that was not an acknowledgement. If a wait times out, the error includes this response to explain
+/// why the load made no progress.
 type Trouble = Arc<Mutex<Option<String>>>;
 
 /// An upload in progress.
@@ -280,7 +282,8 @@ impl Load {
         Self { stop, failed, trouble, ledger: Arc::clone(ledger), tasks }
     }
 
-    /// Waits until `more` further mutations are acknowledged, or a client has found a fault, which `finish` returns.
+    /// Waits until the number of acknowledged mutations has grown by `more`, or until a client has found a fault.
+    /// `finish` returns that fault.
     ///
     /// # Errors
     /// The mutations were not acknowledged within `PROGRESS_DEADLINE`.
@@ -302,7 +305,7 @@ impl Load {
         waited.with_context(|| format!("the last failure was {:?}", self.trouble.lock().expect("nobody panics here")))
     }
 
-    /// Lets the clients complete their pending requests, and returns them.
+    /// Stops the clients after their pending requests, and returns the clients.
     ///
     /// # Errors
     /// The first fault that a client found.

@@ -41,7 +41,7 @@ impl Served {
     }
 }
 
-/// Small GETs, PUTs and listings of one bucket, and occasionally a large object.
+/// A load on one bucket. It consists of small GETs, small PUTs and listings, and occasionally transfers a large object.
 #[derive(Clone)]
 pub struct OpenLoop {
     s3: S3,
@@ -59,7 +59,7 @@ impl OpenLoop {
         Ok(Self { s3, bucket: bucket.into() })
     }
 
-    /// The number of requests a second that the server handles from clients that never pause.
+    /// Measures how many requests a second the server handles when the clients never pause.
     pub async fn capacity(&self, time: Duration) -> Result<f64> {
         let (until, mut clients) = (Instant::now() + time, JoinSet::new());
         for client in 0..CAPACITY_CLIENTS {

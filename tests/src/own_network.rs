@@ -1,5 +1,5 @@
-//! A private network for a test, in which one node can be partitioned from the others: TCP and gossip between them are
-//! lost, while clients can still reach both sides.
+//! A private network for a test, in which one node can be partitioned from the others. TCP and gossip packets between
+//! this node and the others are dropped, while clients can still reach both sides.
 //!
 //! The test runs itself again inside a network namespace (unshare). There it may set packet filters (iptables), which
 //! do not affect other processes and end with the namespace. All nodes have the same IP address. So the node to be
@@ -16,7 +16,7 @@ use crate::machine::{Lacking, run, skipped};
 
 /// This environment variable is set for a test that runs in its own network.
 const INSIDE: &str = "MERIDIAN_OWN_NETWORK";
-/// The group id of the partitioned node's process; not used by anything else here.
+/// The Unix group id of the partitioned node's process. No other process of the test has this id.
 const GROUP: &str = "47113";
 
 /// Returns whether the calling test should continue, which is true only inside the namespace. Outside, it runs the test
@@ -64,7 +64,8 @@ pub fn parting_wrapper() -> Vec<String> {
 /// A network partition between one node and the other nodes of its datacenter. That node must run under
 /// `parting_wrapper`.
 pub struct Parting {
-    /// The TCP and UDP ports for traffic between nodes: those of this node, and those of the others.
+    /// The TCP and UDP ports for traffic between nodes. `own` has the ports of the isolated node, and `others` has the
+    /// ports of all other nodes.
     own: Ports,
     others: Ports,
 }
@@ -105,13 +106,13 @@ impl Parting {
         let Self { own, others } = self;
         drop_packets("tcp", "--dports", &others.tcp, &["--gid-owner", GROUP])?;
         drop_packets("udp", "--dports", &others.udp, &["--gid-owner", GROUP])?;
-        // Drop the node's responses to the other nodes, and their requests.
+        // Drop the node's responses to the other nodes, and the requests that the other nodes send to it.
         drop_packets("tcp", "--sports", &own.tcp, &["--gid-owner", GROUP])?;
         drop_packets("tcp", "--dports", &own.tcp, &["!", "--gid-owner", GROUP])?;
         drop_packets("udp", "--dports", &own.udp, &["!", "--gid-owner", GROUP])
     }
 
-    /// Removes the block.
+    /// Removes the packet filters that `cut` has set.
     ///
     /// # Errors
     /// The filters can't be removed.

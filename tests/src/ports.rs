@@ -6,13 +6,13 @@ use std::net::{TcpListener, UdpSocket};
 use anyhow::{Result, bail};
 
 /// The bounds of all ranges. They lie below the ephemeral ports of Linux (32768 and up), so that no outgoing connection
-/// can occupy a port.
+/// can occupy a reserved port.
 const FIRST: u16 = 10_000;
 const LAST: u16 = 32_000;
 /// Size of a range: 100 ports for each of three datacenters.
 const WIDTH: u16 = 300;
 
-/// A reserved range; dropping it releases it.
+/// A range of ports that stays reserved until this value is dropped.
 pub struct PortRange {
     base: u16,
     _lock: File,

@@ -34,7 +34,7 @@ impl PowerDisk {
     /// Creates and mounts an empty disk.
     ///
     /// # Errors
-    /// This machine can't provide the disk: the test is not root, or a tool is missing. The error says which.
+    /// This machine can't provide the disk: the test does not run as root, or a tool is missing. The error says which.
     pub fn create() -> Result<Self, Lacking> {
         if !rustix::process::geteuid().is_root() {
             return Err(Lacking("mounting needs root".to_owned()));

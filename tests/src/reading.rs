@@ -1,7 +1,8 @@
 //! Reads a whole bucket back. Every key is read by GET and checked against the `Ledger` of acknowledged writes. Then
 //! the listing is compared with the results of the GETs.
 //!
-//! Invariants: the bucket is not changed meanwhile; a key that can't be read is a failure, not a missing key.
+//! Invariants: no client changes the bucket while it is read; a key that can't be read counts as a failure, not as a
+//! missing key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,15 +35,17 @@ pub struct Found {
 /// Which keys are compared with LIST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Compare all keys. For use when no more changes can arrive from other datacenters.
+    /// Compare all keys. Use this when no more changes can arrive from other datacenters.
     Everything,
     /// Compare the keys that only this datacenter's clients mutate. Other keys may change at any moment by replication.
     Own,
-    /// Compare no keys, because the other datacenters are down. A GET may also fail if only they have the bytes.
+    /// Compare no keys, because the other datacenters are down. A GET is also allowed to fail, because an object's
+    /// bytes may exist only in those datacenters.
     Alone,
 }
 
-/// Reads every key of the ledger in one datacenter, checks it, and compares LIST. Returns what was found.
+/// Reads every key of the ledger in one datacenter, and checks each value against the ledger. Then compares the
+/// bucket's listing with the results. Returns the keys that exist, with their content.
 ///
 /// # Errors
 /// A key has wrong content or can't be read, or LIST differs. The error lists all such keys.

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, wait_until};
 
-/// Timeout of sealing and repair on a busy machine.
+/// How long the sealing and repair of volumes may take on a busy machine.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(90);
 
 /// The volumes of a datacenter, as listed by a node.
@@ -30,7 +30,7 @@ pub fn volumes(cluster: &Cluster, node: &str) -> Result<Vec<Value>> {
 /// The data file of a volume on a node.
 ///
 /// # Errors
-/// The node has none.
+/// The node has no data file for this volume.
 pub fn data_file(cluster: &Cluster, node: &str, volume: &Value) -> Result<PathBuf> {
     let directory = cluster.node_directory(node).join("data").join("volumes");
     let stem = format!("{volume}-");
@@ -44,8 +44,8 @@ pub fn data_file(cluster: &Cluster, node: &str, volume: &Value) -> Result<PathBu
 }
 
 /// Waits until every volume of the node's datacenter is open or sealed, and all its replicas have the same bytes.
-/// Sealed volumes are compared completely, and open ones up to the length of the shortest replica. There must be no
-/// writes meanwhile. Returns the number of replicas that were compared with another one.
+/// Sealed volumes are compared completely, and open ones up to the length of the shortest replica. No client may write
+/// during the wait. Returns the number of replicas that were compared with another one.
 ///
 /// # Errors
 /// Some replicas still differ after the timeout.
@@ -67,8 +67,8 @@ pub async fn replicas_become_equal(cluster: &Cluster, node: &str) -> Result<usiz
     }
 }
 
-/// Zeroes in all files every range that is a gap in any of them. Gaps differ between replicas, because each node frees
-/// the space of deleted needles independently.
+/// If a byte range is a gap in any of the files, sets that range to zero in all files. Gaps differ between replicas,
+/// because each node frees the space of deleted needles independently.
 fn clear_gaps(files: &mut [(String, Vec<u8>)]) {
     let gaps: Vec<Range<usize>> = files.iter().flat_map(|(_, bytes)| gaps(bytes)).collect();
     for (_, bytes) in files {

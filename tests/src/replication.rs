@@ -12,12 +12,13 @@ use crate::cluster::{Cluster, program};
 #[derive(Debug, Clone)]
 pub struct ReplicationScreen(Value);
 
-/// How far `to` is behind `from`.
+/// How far a destination datacenter (`to`) is behind a source datacenter (`from`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lag {
     /// `ok`, `warn`, `critical`, `down`, `clock`…
     pub state: String,
-    /// The watermarks of metadata and of data, as raw timestamps: `to` has every change of `from` up to them.
+    /// The watermarks of metadata and of data, as raw timestamps. The destination has every change that the source made
+    /// up to these times.
     pub meta: u64,
     pub data: u64,
     pub visible_ms: u64,
@@ -55,14 +56,14 @@ impl ReplicationScreen {
     /// Requests the status from one datacenter.
     ///
     /// # Errors
-    /// It does not respond.
+    /// The datacenter does not respond.
     pub async fn of(cluster: &Cluster, via: &str) -> Result<Self> {
         let output = command_at(cluster, via, &["replication", "status", "--json"]).await?;
         let said = || format!("status of {via}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(Self(serde_json::from_slice(&output.stdout).with_context(said)?))
     }
 
-    /// The whole document.
+    /// The whole status as JSON.
     pub fn value(&self) -> &Value {
         &self.0
     }
@@ -93,7 +94,7 @@ impl ReplicationScreen {
     /// The data that would be lost if a datacenter were destroyed, according to this status.
     ///
     /// # Errors
-    /// The status does not contain it.
+    /// The status has no exposure row for this datacenter.
     pub fn exposure(&self, datacenter: &str) -> Result<Exposure> {
         let mut rows = self.0["exposure"].as_array().into_iter().flatten();
         let row = rows.rfind(|row| row["datacenter"] == datacenter);

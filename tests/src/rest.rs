@@ -1,4 +1,5 @@
-//! A plain HTTP client for REST ports: unsigned by default, with unmodified responses, and without following redirects.
+//! A plain HTTP client for REST ports. By default, it does not sign requests. It returns responses unmodified and does
+//! not follow redirects.
 
 use std::time::Duration;
 
@@ -38,13 +39,14 @@ impl Rest {
         Self { endpoint: endpoint.to_owned(), credentials: None, service: "meridian", prefix: "", http }
     }
 
-    /// The same client, but every request is signed for the service `meridian`.
+    /// Returns a copy of this client that signs every request. By default, it signs for the service `meridian`.
     pub fn signed(&self, (access_key, secret_key): (&str, &str)) -> Self {
         let credentials = Credentials { access_key: access_key.to_owned(), secret_key: SecretKey::new(secret_key) };
         Self { credentials: Some(credentials), ..self.clone() }
     }
 
-    /// The same client for S3 under `/ui/s3`, as the web console uses it. The signature does not cover that prefix.
+    /// Returns a copy of this client that sends S3 requests under the path prefix `/ui/s3`, as the web console does.
+    /// The signature does not cover that prefix.
     pub fn s3_of_console(&self) -> Self {
         Self { service: "s3", prefix: "/ui/s3", ..self.clone() }
     }

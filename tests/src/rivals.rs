@@ -25,8 +25,8 @@ use crate::load::found_in;
 use crate::random::Random;
 use crate::s3::{HttpResponse, S3, object_path};
 
-/// Time between two mutations of one key: far more than the difference between a stamp and the wall clock on one
-/// machine.
+/// Minimum time between two mutations of one key. It is far more than the difference between a stamp and the wall clock
+/// on one machine.
 const MARGIN: Duration = Duration::from_millis(10);
 /// A response that takes longer is a fault.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ pub struct Mutation {
 }
 
 impl Mutation {
-    /// Whether a stamp of `datacenter` at `at_ms` belongs to this mutation.
+    /// Whether a stamp that `datacenter` assigned at the time `at_ms` belongs to this mutation.
     pub fn was_at(&self, datacenter: &str, at_ms: u64) -> bool {
         let within = self.began_ms.saturating_sub(STAMP_MARGIN_MS)..=self.ended_ms + STAMP_MARGIN_MS;
         self.datacenter == datacenter && within.contains(&at_ms)
@@ -118,7 +118,7 @@ impl Rivalry {
         self.keys.lock().expect("no holder panics")
     }
 
-    /// Mutations and reads that were served.
+    /// The number of mutations and reads that were served.
     pub fn responded(&self) -> u64 {
         self.responded.load(Ordering::Relaxed)
     }
@@ -133,8 +133,8 @@ impl Rivalry {
         self.keys().iter().map(last).collect()
     }
 
-    /// The conflicts that a datacenter detects. Assumes that the writes of the other side arrive in order, and all of
-    /// them after the last write of this side.
+    /// The conflicts that `datacenter` detects. The model assumes that the writes from the other side of the cut arrive
+    /// in order, and only after the last write on the side of `datacenter`.
     pub fn losses_seen_in(&self, datacenter: &str) -> Vec<Loss> {
         let mut losses = Vec::new();
         for key in self.keys().iter() {
@@ -148,7 +148,7 @@ impl Rivalry {
                 let (winner, loser) = if incoming.0 > shown.0 { (incoming, shown) } else { (shown, incoming) };
                 shown = winner;
                 let are_rivals = winner.1.datacenter != loser.1.datacenter;
-                // Between two deletes, nothing is lost.
+                // Two concurrent deletes are not a conflict, because no data is lost.
                 if are_rivals && (winner.1.value.is_some() || loser.1.value.is_some()) {
                     let (loser, winner) = (loser.1.clone(), winner.1.clone());
                     losses.push(Loss { key: key.name.clone(), loser, winner });
@@ -158,8 +158,8 @@ impl Rivalry {
         losses
     }
 
-    /// The conflicts that any datacenter detects. Each losing write appears once, with the newest write that it lost
-    /// to.
+    /// The conflicts that at least one of `datacenters` detects. Each losing write appears once, with the newest write
+    /// that it lost to.
     pub fn losses(&self, datacenters: &[&str]) -> Vec<Loss> {
         let mut greatest: BTreeMap<(String, u64), Loss> = BTreeMap::new();
         for loss in datacenters.iter().flat_map(|datacenter| self.losses_seen_in(datacenter)) {
@@ -310,7 +310,7 @@ impl Rivals {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// Lets the clients complete their pending requests.
+    /// Stops the clients after their pending requests.
     ///
     /// # Errors
     /// The first fault that a client found.
@@ -328,7 +328,8 @@ mod tests {
     use super::*;
 
     /// Returns the conflicts that `datacenter` detects, as `loser<winner` positions in `history`. `history` has one
-    /// letter per mutation, in stamp order: `a` or `b` for the side, upper case for a write, lower case for a delete.
+    /// letter per mutation, in stamp order. The letter names the datacenter (`a` or `b`). Upper case means a write, and
+    /// lower case means a delete.
     fn losers(history: &str, datacenter: &str) -> String {
         let mutation = |(at, side): (usize, char)| Mutation {
             datacenter: format!("dc-{}", side.to_ascii_lowercase()),

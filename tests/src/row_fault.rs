@@ -17,13 +17,14 @@ const MEMORY_BYTES: usize = 8 << 20;
 pub enum RowFault {
     /// The row is removed.
     Lost,
-    /// The row's checksum fails.
+    /// The row's value is replaced by garbage, so its checksum does not match.
     Damaged,
     /// The row is intact but has another ETag.
     Changed,
 }
 
-/// Changes the row of an object's null version. `data` is the data directory of a stopped node.
+/// Changes the row of an object's null version (the version that a bucket without versioning stores). `data` is the
+/// data directory of a stopped node.
 ///
 /// # Errors
 /// The store can't be opened, or has no such object.

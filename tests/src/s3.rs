@@ -1,4 +1,4 @@
-//! A small S3 client for tests: signed requests with whole bodies in memory, and unmodified responses.
+//! A small S3 client for tests. It signs every request, keeps whole bodies in memory, and returns responses unmodified.
 
 use std::time::Duration;
 
@@ -39,14 +39,14 @@ impl HttpResponse {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// The contents of every element with that name, in order.
+    /// The content of every XML element `name` in the body, in order.
     pub fn elements(&self, name: &str) -> Vec<String> {
         let (open, close) = (format!("<{name}>"), format!("</{name}>"));
         let text = self.text();
         text.split(&open).skip(1).filter_map(|rest| rest.split_once(&close)).map(|(inside, _)| inside.into()).collect()
     }
 
-    /// The response, if it is a success.
+    /// Returns the response if its status is 2xx, and an error otherwise.
     pub fn ok(self) -> Result<Self> {
         if self.status.is_success() {
             return Ok(self);
@@ -103,8 +103,8 @@ impl S3 {
         tokio::time::timeout(DEADLINE, exchange).await.with_context(|| format!("{path}: no response in time"))?
     }
 
-    /// Returns the signed head of a request whose body has this length and hash. For tests that write to the socket
-    /// themselves.
+    /// Returns the signed head of a request whose body has this length and hash. It is meant for tests that write to
+    /// the socket themselves.
     pub fn signed_head(
         &self,
         method: Method,
@@ -130,13 +130,13 @@ impl S3 {
         self.endpoint.split_once("://").map_or(self.endpoint.as_str(), |(_, address)| address)
     }
 
-    /// The same client for another service at the same endpoint, such as `iam`.
+    /// Returns a copy of this client that signs for another service, such as `iam`. The endpoint stays the same.
     pub fn for_service(&self, service: &str) -> Self {
         let region = self.scope.region.clone();
         Self { scope: Scope::new(region, service), ..self.clone() }
     }
 
-    /// Sends one action of IAM or STS, in the form that their clients use.
+    /// Sends one IAM or STS action as AWS clients do: as a POST with a URL-encoded form in its body.
     pub async fn action(&self, action: &str, fields: &[(&str, &str)]) -> Result<HttpResponse> {
         let service = if self.scope.service == "sts" { "2011-06-15" } else { "2010-05-08" };
         let mut form = format!("Action={action}&Version={service}");
@@ -192,7 +192,7 @@ fn unix_ms() -> Result<u64> {
     Ok(std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis() as u64)
 }
 
-/// The path of an object, its key encoded.
+/// The URL path of an object. The key is percent-encoded.
 pub fn object_path(bucket: &str, key: &str) -> String {
     format!("/{bucket}/{}", encode(key, false))
 }

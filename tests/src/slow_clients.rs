@@ -15,7 +15,7 @@ use crate::cluster::wait_until;
 const STEP: Duration = Duration::from_secs(1);
 /// Pause between two connection attempts, so that the port's accept queue of 1024 does not overflow.
 const CONNECT_PAUSE: Duration = Duration::from_micros(500);
-/// Timeout until all clients have started their transfers.
+/// How long to wait until all clients have started their transfers.
 const BEGIN_DEADLINE: Duration = Duration::from_secs(120);
 
 /// A request with a slow transfer.

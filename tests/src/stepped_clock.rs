@@ -46,7 +46,7 @@ impl SteppedClock {
         ]
     }
 
-    /// Sets how far the wall clocks of the processes are ahead of the machine's.
+    /// Sets how far the wall clock of the processes under `wrapper` is ahead of the machine's clock.
     pub fn set_ahead_ms(&self, ahead_ms: i64) -> Result<()> {
         let written = self.step.write_at(&ahead_ms.to_ne_bytes(), 0).context("write the step")?;
         ensure!(written == size_of::<i64>(), "short write to the step file");

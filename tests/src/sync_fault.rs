@@ -18,7 +18,7 @@ use crate::machine::{Lacking, run};
 pub enum SyncResponse {
     /// EIO, as from a broken disk.
     Failure,
-    /// Success, as from a disk that lies.
+    /// Success, as from a disk that confirms a sync without storing the data.
     Success,
 }
 
@@ -27,13 +27,15 @@ pub enum SyncResponse {
 pub struct SyncFault {
     directory: TempDir,
     response: SyncResponse,
-    /// In the notation of strace: `5` is the fifth call of a thread, `5+` that one and all later ones.
+    /// Which calls are affected, in the notation of strace. `5` selects the fifth call of each thread. `5+` selects the
+    /// fifth call and all later ones.
     when: String,
     files: Vec<PathBuf>,
 }
 
 impl SyncFault {
-    /// Selects the calls `when` on any of `files`, or on every file if the list is empty.
+    /// Plans a fault for the fdatasync calls that `when` selects. Only calls on `files` are counted. If `files` is
+    /// empty, calls on every file are counted.
     pub fn new(response: SyncResponse, when: &str, files: Vec<PathBuf>) -> Result<Self> {
         Ok(Self { directory: tempfile::tempdir()?, response, when: when.to_owned(), files })
     }
@@ -78,7 +80,7 @@ impl SyncFault {
         self.directory.path().join("trace")
     }
 
-    /// The calls that were injected, each with the path of its file.
+    /// The calls into which a fault was injected, each with the path of its file.
     pub fn injected(&self) -> Vec<String> {
         injected(&std::fs::read_to_string(self.trace()).unwrap_or_default())
     }

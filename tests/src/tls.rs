@@ -1,4 +1,4 @@
-//! The HTTP client of tests: plain, or over TLS that trusts only one CA.
+//! The HTTP client of the tests. It supports plain HTTP and TLS. With TLS, it trusts only one CA.
 
 use std::sync::Arc;
 use std::time::Duration;

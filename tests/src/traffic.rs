@@ -1,11 +1,12 @@
-//! Clients whose every request must be served quickly, whatever happens to other datacenters (`TrafficClient::served`
-//! has the only exception). They send at a steady rate, so that they measure the cluster and not their own load.
+//! Clients that expect every request to be served quickly, whatever happens to other datacenters.
+//! `TrafficClient::served` describes the only exception. The clients send at a steady rate, so that their own load does
+//! not distort the latencies that they measure.
 //!
 //! Each client has its own keys. It also shares some keys with the client of the same number in every other datacenter,
 //! so a key has at most one writer per datacenter. Outcomes are recorded in a `Ledger`, which checks what the clients
-//! read. They are also recorded with real times in a shared history, which predicts the final value of each key. This
-//! works because all clients share one clock: of two consecutive writes, the later one gets the greater stamp
-//! (timestamp), in whichever datacenter.
+//! read. The mutations are also recorded with their real times in a shared history, which predicts the final value of
+//! each key. This works because all clients share one clock: of two consecutive writes, the later one gets the greater
+//! stamp (timestamp), even if they go to different datacenters.
 //!
 //! Invariants: a response that is not a success, or arrives later than `LATENCY_MAX`, is a fault; a mutation enters the
 //! history before its request is sent.
@@ -28,13 +29,14 @@ use crate::load::found_in;
 use crate::random::Random;
 use crate::s3::{HttpResponse, S3, object_path};
 
-/// Number of keys of one client, and of keys that it shares with the clients of the same number.
+/// Each client has `OWN_KEYS` object keys of its own. It shares `SHARED_KEYS` more keys with the clients that have the
+/// same number in the other datacenters.
 const OWN_KEYS: u64 = 24;
 const SHARED_KEYS: u64 = 12;
-/// A response that takes longer is a fault. Generous, because the disk is shared with other tests.
+/// A response that takes longer is a fault. The limit is high, because the disk is shared with other tests.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
-/// Writes of different datacenters that are this far apart have stamps in their real-time order. A stamp deviates from
-/// the wall clock only as far as is needed to order the stamps within one millisecond.
+/// If two writes in different datacenters are at least this far apart, the later write has the greater stamp. A small
+/// margin is enough, because a stamp deviates from the wall clock only to order the writes within one millisecond.
 const CLOCK_MARGIN: Duration = Duration::from_millis(5);
 
 /// The records of all clients.
@@ -47,7 +49,7 @@ pub struct Journal {
     latencies: Mutex<BTreeMap<String, Vec<(Instant, Duration)>>>,
 }
 
-/// A mutation between its request and its response.
+/// A mutation, with the times of its request and its response.
 struct Interval {
     value: Option<u64>,
     datacenter: String,
@@ -77,8 +79,8 @@ impl Journal {
         within[(within.len() as f64 * share) as usize]
     }
 
-    /// Checks that the final value of a key is that of its last mutation. If the last mutations overlap in time, any of
-    /// them may win.
+    /// Checks that the final value of a key was set by the key's last mutation. If the last mutations overlap in time,
+    /// any of them may win.
     ///
     /// # Errors
     /// The value was never written, or another mutation began after the value's write had ended.
@@ -131,7 +133,7 @@ impl Journal {
 pub struct TrafficPlan {
     pub bucket: &'static str,
     pub clients_per_datacenter: u64,
-    /// Time between two requests of one client, if responses arrive that fast.
+    /// Interval between two requests of one client. If a response takes longer, the next request is delayed.
     pub pause: Duration,
 }
 
@@ -180,7 +182,7 @@ impl Traffic {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// Lets the clients complete their pending requests.
+    /// Stops the clients after their pending requests.
     ///
     /// # Errors
     /// The first fault that a client found.
@@ -232,7 +234,8 @@ impl TrafficClient {
         self.key_of(&self.datacenter)
     }
 
-    /// A key that the client of the same number in some datacenter may write.
+    /// Picks a random datacenter, and returns one of the object keys that belong to the client with the same number in
+    /// that datacenter.
     fn key_of_any(&self) -> String {
         self.key_of(&self.datacenters[self.random.below(self.datacenters.len() as u64) as usize])
     }

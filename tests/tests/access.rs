@@ -90,7 +90,8 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     let unknown = put(ann, "/photos?acl", &[("x-amz-grant-read", "id=nobody")], "").await?;
     assert_eq!((unknown.status, unknown.elements("Code")), (StatusCode::BAD_REQUEST, vec!["InvalidArgument".into()]));
 
-    // A public access block disables public ACLs; a policy opens one prefix; a deny wins.
+    // A public access block disables public ACLs. A policy allows the listing of one prefix. A deny overrides every
+    // allow.
     let block =
         "<PublicAccessBlockConfiguration><IgnorePublicAcls>true</IgnorePublicAcls></PublicAccessBlockConfiguration>";
     put(ann, "/photos?publicAccessBlock", &[], block).await?.ok()?;
@@ -150,7 +151,7 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     let refused = put(ann, "/photos?lifecycle", &[], lifecycle.replace("Enabled", "enabled")).await?;
     assert_eq!(refused.elements("Code"), ["MalformedXML"]);
 
-    // Enforced ownership disables ACLs.
+    // The ownership setting `BucketOwnerEnforced` disables ACLs.
     put(ann, "/photos?acl", &[("x-amz-acl", "private")], "").await?.ok()?;
     let enforced =
         "<OwnershipControls><Rule><ObjectOwnership>BucketOwnerEnforced</ObjectOwnership></Rule></OwnershipControls>";

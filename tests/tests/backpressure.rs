@@ -1,10 +1,10 @@
-//! Under writers at full speed, the mirrors (copies of volumes in other datacenters) stay at most a few seconds behind.
-//! A source slows its own writers while a reachable destination can't keep up; the status calls this
-//! `replication_backpressure`. An unreachable destination never slows them.
+//! While clients write at full speed, the mirrors (copies of volumes in other datacenters) stay at most a few seconds
+//! behind. A source datacenter slows down its own writers while a reachable destination can't keep up. The status
+//! reports this as `replication_backpressure`. An unreachable destination never slows down the writers.
 //!
 //! Runs alone, with real processes. `MERIDIAN_LOAD_SECONDS` sets how long each load lasts: 3 by default, 60 for a long
-//! run. `MERIDIAN_IDLE_SECONDS` sets the pause before a burst of writes: 8 by default. From 60 on, the burst must meet
-//! a stricter time limit.
+//! run. `MERIDIAN_IDLE_SECONDS` sets the pause before a burst of writes: 8 by default. With a pause of 60 seconds or
+//! more, the burst must meet a stricter time limit.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -88,7 +88,7 @@ async fn wait_everywhere(cluster: &Cluster, timeout: Duration) -> Result<Duratio
     Ok(began.elapsed())
 }
 
-/// A typical upload after a pause: 60 small files and a large one.
+/// Uploads 60 small files and a large one, as a client typically does after a pause. Returns how long that took.
 async fn upload_burst(cluster: &Cluster, name: &str) -> Result<Duration> {
     let (s3, began) = (cluster.s3("dc-a"), Instant::now());
     for number in 0..60 {
@@ -197,7 +197,8 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
     };
     wait_until("status naming the backpressure", NOTICE_DEADLINE, is_shown).await?;
     // The link needs some time to clear the backlog, while the clients continue. One low reading proves nothing,
-    // because the lag may still be rising. So the lag must stay within `LAG_MAX` for longer than `LAG_MAX`.
+    // because the lag may still be rising. So wait until the lag has stayed at or below `LAG_MAX` for a period that is
+    // longer than `LAG_MAX`.
     let (began, mut near_since) = (Instant::now(), None);
     let is_near = async || {
         let screen = ReplicationScreen::of(cluster, "dc-b").await;

@@ -42,7 +42,8 @@ fn status_and_code_of_text(reply: &str) -> (u16, String) {
     (status, code.to_owned())
 }
 
-/// Sends these bytes, and returns the response until the server closes the connection or sends nothing more.
+/// Sends these bytes, and returns everything that the server sends until it closes the connection. Fails if the
+/// connection is still open after `DEADLINE`.
 async fn send_raw(endpoint: &str, request: impl AsRef<[u8]>) -> Result<String> {
     let mut stream = TcpStream::connect(endpoint.trim_start_matches("http://")).await?;
     stream.write_all(request.as_ref()).await?;
@@ -74,8 +75,8 @@ impl Signer {
         i64::try_from(now.as_millis()).expect("the time fits into an i64")
     }
 
-    /// Returns a request head for `body`, signed for the time `from_now_ms` from now. The caller can append headers,
-    /// and must append the empty line.
+    /// Returns a request head for `body`, signed with the current time plus `from_now_ms`. The caller can append
+    /// headers, and must append the empty line.
     fn head(&self, method: &str, path: &str, headers: &[(&str, &str)], from_now_ms: i64, body: &str) -> Result<String> {
         let mut request = http::Request::builder().method(method).uri(format!("{}{path}", self.endpoint));
         for (name, value) in headers {
@@ -170,7 +171,7 @@ async fn invalid_requests_get_the_errors_of_s3() -> Result<()> {
         let reply = s3.call(post.clone(), &format!("/bad/m?uploadId={upload}"), &[], complete).await?;
         assert_eq!(status_and_code(&reply), expected(400, code));
     }
-    // A page has at most as many keys as in S3, whatever is requested.
+    // As in S3, a page has at most 1000 keys, even if the client requests more.
     let page = s3.call(get.clone(), "/bad?list-type=2&max-keys=99999", &[], "").await?.ok()?;
     assert_eq!((page.elements("MaxKeys"), page.elements("Key")), (vec!["1000".to_owned()], vec!["k".to_owned()]));
     Ok(())
@@ -185,7 +186,8 @@ async fn bodies_that_do_not_match_their_headers_are_not_stored() -> Result<()> {
     assert_eq!(status_and_code_of_text(&reply), expected(400, "XAmzContentSHA256Mismatch"));
     let reply = send_raw(&signer.endpoint, signer.head("PUT", "/bad/a", &[], 0, "")? + "\r\n").await?;
     assert_eq!(status_and_code_of_text(&reply), expected(411, "MissingContentLength"));
-    // Larger than the size limit for XML and JSON documents: refused before any byte of the body is received.
+    // This length exceeds the size limit for XML and JSON request bodies. The request is refused before any byte of the
+    // body is received.
     let reply = send_raw(&signer.endpoint, put("/bad?policy", "Content-Length: 9000000\r\n\r\n")?).await?;
     assert_eq!(status_and_code_of_text(&reply), expected(400, "MaxMessageLengthExceeded"));
     let mut short = TcpStream::connect(signer.host()).await?;
@@ -282,8 +284,8 @@ async fn unsigned_and_tampered_requests_are_rejected_without_information() -> Re
 }
 
 /// An attacker must not be able to add headers to a captured request. Each attack adds a header, and lists it in
-/// `SignedHeaders` in a malformed way. If the server left it out of the canonical request, the old signature would
-/// still match.
+/// `SignedHeaders` in a malformed way. If the server left that header out of the canonical request, the old signature
+/// would still match.
 #[tokio::test(flavor = "multi_thread")]
 async fn signed_requests_accept_no_additional_headers() -> Result<()> {
     let (cluster, s3) = start().await?;
@@ -335,7 +337,8 @@ async fn invalid_expires_headers_are_returned_unchanged() -> Result<()> {
     let instead = "/bad/e?response-expires=Sun%2C%2030%20Aug%202015%2012%3A36%3A00%20GMT";
     assert_eq!(expiry(Method::GET, instead).await?.as_deref(), Some("Sun, 30 Aug 2015 12:36:00 GMT"));
     s3.call(Method::POST, "/bad/m?uploads", &[("expires", "0")], "").await?.ok()?;
-    // An unsigned header is accepted unchanged; a signed one must match its signature.
+    // An `Expires` header that the signature does not cover is stored unchanged. If the signature covers it, a change
+    // of its value invalidates the signature.
     let bare = signer.head("PUT", "/bad/u", &[], 0, "hello")? + "Expires: later\r\nContent-Length: 5\r\n\r\nhello";
     assert_eq!(status_and_code_of_text(&send_raw(&signer.endpoint, bare).await?).0, 200);
     assert_eq!(expiry(Method::GET, "/bad/u").await?.as_deref(), Some("later"));
@@ -428,8 +431,8 @@ async fn s3_keys_give_no_access_to_the_ports_between_nodes() -> Result<()> {
     Ok(())
 }
 
-/// The cluster's CA may have issued certificates that do not belong to a current node: for client ports, tools, or
-/// removed nodes.
+/// The cluster's CA may have issued certificates that do not belong to a current node, for example for client ports,
+/// tools, or removed nodes. Such a certificate must give no access to volumes.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_non_members_can_not_read_volumes() -> Result<()> {
     let (cluster, _) = start().await?;

@@ -1,4 +1,4 @@
-//! Bucket notifications (rule `events-wait-for-accept`), with real processes and an HTTP receiver in the test. The
+//! Tests bucket notifications (rule `events-wait-for-accept`) with real processes and an HTTP receiver in the test. The
 //! datacenter that accepted a change reports it to the webhook. No event is lost or reordered if the receiver or the
 //! datacenter is down, or if leaders change.
 
@@ -149,7 +149,8 @@ fn configuration(arn: &str) -> String {
     )
 }
 
-/// The status of the only rule in a datacenter, and the exit code of the command.
+/// Runs `bucket events status` in a datacenter that has exactly one notification rule. Returns the status of that rule
+/// and the exit code of the command.
 async fn status(cluster: &Cluster, datacenter: &str) -> Result<(Value, Option<i32>)> {
     let shown = command_at(cluster, datacenter, &["bucket", "events", "status", "--json"]).await?;
     let rules: Value = serde_json::from_slice(&shown.stdout).with_context(|| format!("{shown:?}"))?;
@@ -237,7 +238,8 @@ async fn rules_are_managed_by_commands() -> Result<()> {
     Ok(())
 }
 
-/// Each node is killed once while a client writes, and another webhook never responds.
+/// Each node is killed once while a client writes. The bucket has two webhooks. One of them never responds, and the
+/// other one must still receive every event in order.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_stay_complete_and_in_order_while_leaders_change() -> Result<()> {
     const KEYS: u64 = 4;
@@ -280,7 +282,7 @@ async fn events_stay_complete_and_in_order_while_leaders_change() -> Result<()> 
         let found = receiver.sizes_of_key(&name).await?;
         waited.with_context(|| format!("{name}: expected {expected:?}, the receiver has {found:?}"))?;
     }
-    // The backlog of the silent webhook is visible, and the other one has none.
+    // The status shows a backlog for the silent webhook, and no backlog for the other webhook.
     let is_shown = async || {
         let shown = command_at(&cluster, "dc-a", &["bucket", "events", "status", "--json"]).await;
         let rules: Vec<Value> = shown.ok().and_then(|it| serde_json::from_slice(&it.stdout).ok()).unwrap_or_default();

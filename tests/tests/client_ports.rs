@@ -59,7 +59,8 @@ async fn line_at(cluster: &Cluster, datacenter: &str, id: &str) -> Result<Value>
     found.context("it was found")
 }
 
-/// Load balancers check readiness only every few seconds. A stopping node must serve requests until they notice.
+/// Load balancers check readiness only every few seconds. So a stopping node must report that it is not ready, and must
+/// continue to serve requests until the load balancers have noticed that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_reports_not_ready_and_still_serves() -> Result<()> {
     let mut cluster = Cluster::create(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) })?;
@@ -200,7 +201,8 @@ async fn requests_aborted_by_the_client_are_logged_as_such() -> Result<()> {
     Ok(())
 }
 
-/// Sends the head of a request for a body of `length` bytes with the hash of "hello", signed with `secret_key`.
+/// Sends only the head of a request, signed with `secret_key`. The head announces a body of `length` bytes, and
+/// contains the payload hash of "hello".
 async fn send_head(cluster: &Cluster, secret_key: &str, method: &str, path: &str, length: usize) -> Result<TcpStream> {
     send_head_with(cluster, secret_key, method, path, length, "").await
 }
@@ -254,7 +256,7 @@ async fn hold(cluster: &Cluster, path: &str) -> Result<TcpStream> {
     }
 }
 
-/// Returns a response that arrives before any body was sent.
+/// Reads the error response to a request whose body was not sent. Fails if the server waits for the body.
 async fn responded(mut stream: TcpStream) -> Result<String> {
     let mut response = Vec::new();
     let read = async {
@@ -297,8 +299,9 @@ async fn documents_of_unauthorized_clients_are_not_read() -> Result<()> {
             "{path}: {response}"
         );
     }
-    // If anonymous clients may delete, the server reads their request bodies. These have a separate memory limit: the
-    // ninth is refused, and authenticated clients are still served.
+    // If anonymous clients may delete, the server reads their request bodies. Anonymous bodies have a separate memory
+    // limit, which eight of these requests fill. The ninth request is refused, and authenticated clients are still
+    // served.
     let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":"*","Action":"s3:DeleteObject",
         "Resource":"arn:aws:s3:::papers/*"}]}"#;
     s3.call(Method::PUT, "/papers?policy", &[], policy).await?.ok()?;
@@ -317,7 +320,7 @@ async fn documents_of_unauthorized_clients_are_not_read() -> Result<()> {
     Ok(())
 }
 
-/// The current time in the format of signatures, and its day.
+/// Returns the current time in the format of `X-Amz-Date`, and the date part of that time.
 fn signing_date() -> Result<(String, String)> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis() as u64;
     let date = meridian_sigv4::AmzDate::from_unix_ms(now)?;
@@ -486,7 +489,7 @@ async fn counted(cluster: &Cluster, name: &str) -> Result<u64> {
     Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum())
 }
 
-/// Sends requests of the administrator and of authenticated clients, each time on new connections.
+/// Checks that authenticated S3 requests, an admin command and an IAM request succeed. Each call opens new connections.
 async fn all_are_served(cluster: &Cluster, round: &str) -> Result<()> {
     let s3 = cluster.s3("dc-a");
     s3.put("served", round, "b").await.context("PUT")?;

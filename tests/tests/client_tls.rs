@@ -1,5 +1,6 @@
-//! TLS at the client ports, with real processes: trusted certificates, HTTP versions, a certificate that changes while
-//! requests are running, customers' keys, and `aws:SecureTransport` in policies.
+//! Tests TLS at the client ports, with real processes. The tests cover trusted certificates, HTTP versions, a
+//! certificate that changes while requests are running, customer-provided encryption keys (SSE-C), and
+//! `aws:SecureTransport` in policies.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ async fn bench_connects_over_tls_to_trusted_servers_only() -> Result<()> {
     Ok(())
 }
 
-/// The certificate that a server presents to a client that trusts `ca_pem`; an error if it is not trusted.
+/// Returns the certificate that the server presents. Fails if the CA in `ca_pem` has not issued it.
 fn shown_certificate(address: &str, ca_pem: &str) -> Result<Vec<u8>> {
     shown_to(address, "localhost", ca_pem)
 }
@@ -120,7 +121,7 @@ fn identity_for(names: &[&str]) -> Result<(String, String, String)> {
 
 fn write_identity(directory: &Path, certificate: &str, key: &str) -> Result<()> {
     for (name, text) in [("cert.pem", certificate), ("key.pem", key)] {
-        // Replaced atomically, as tools that renew certificates do.
+        // Replace each file atomically, as tools that renew certificates do.
         let partial = directory.join("partial");
         std::fs::write(&partial, text)?;
         std::fs::set_permissions(&partial, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
@@ -192,7 +193,7 @@ async fn new_certificates_are_loaded_without_a_restart_unless_invalid() -> Resul
     let [old_certificate, old_key] = old_files;
     let (old_certificate, old_key) = (old_certificate?, old_key?);
 
-    // A key that does not match the certificate is reported and not loaded.
+    // A private key that does not match the certificate is reported and not loaded.
     let (_, _, other_key) = another_identity()?;
     write_identity(&directory, &old_certificate, &other_key)?;
     let failed = "meridian_tls_reloads_total{outcome=\"failed\"}";

@@ -25,7 +25,7 @@ async fn start(clock: &SteppedClock, datacenters: u16) -> Result<(Cluster, S3)> 
     Ok((cluster, s3))
 }
 
-/// Whether a node serves, and what `meridian ready` prints about it.
+/// Runs `meridian ready` against a node. Returns whether the node is ready, and the output of the command.
 fn readiness(cluster: &Cluster, node: &str) -> Result<(bool, String)> {
     let output = cluster.cli(&["ready", "--endpoint", &cluster.rest(node)])?;
     Ok((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))

@@ -1,4 +1,5 @@
-//! The command line as operators and scripts use it: exit codes, JSON fields, and errors that say how to fix them.
+//! Tests the command line as operators and scripts use it: exit codes, JSON fields, and error messages that say how to
+//! fix the problem.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, wait_until};
 use serde_json::Value;
 
-/// Timeout until each node has reported once.
+/// How long to wait until the replication history has an entry for each link.
 const REPORTED: Duration = Duration::from_secs(60);
 
 async fn start(datacenters: u16) -> Result<(Cluster, Rest)> {
@@ -39,7 +39,8 @@ async fn the_console_reaches_s3_with_the_same_checks() -> Result<()> {
     let listing = signed.get("/pages?list-type=2&prefix=a").await?.ok()?;
     ensure!(listing.text().contains("<Key>a b.html</Key>"), "{}", listing.text());
 
-    // A stored HTML page must be sandboxed on both paths. Otherwise its scripts could read the console's keys.
+    // A stored HTML page must be sandboxed, whether it is read through `/ui/s3` or through `/buckets`. Otherwise its
+    // scripts could read the access key and the secret key that the console uses.
     let file = rest.signed(cluster.keys()).get("/buckets/pages/a%20b.html").await?.ok()?;
     for response in [signed.get("/pages/a%20b.html").await?.ok()?, file] {
         let policy = response.header("content-security-policy").context("a policy")?;

@@ -16,7 +16,7 @@ use meridian_tests::{
 };
 
 const BUCKET: &str = "crossing";
-/// Six clients, together about 400 requests a second.
+/// Six clients, which together send about 400 requests a second.
 const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 2, pause: Duration::from_millis(15) };
 
 async fn start() -> Result<LinkedCluster> {
@@ -91,7 +91,7 @@ async fn a_partition_of_two_datacenters_is_reported_by_the_third_and_recovers() 
             && is_ok(screen, "dc-b", "dc-a")?)
     };
     shown(cluster, "dc-b", &traffic, is_shown).await?;
-    // The third datacenter has all writes of the other two, and they have all of its writes.
+    // dc-b receives all writes of dc-a and dc-c, and both of them receive all writes of dc-b.
     replicate(cluster, "dc-b", &["dc-a", "dc-c"], &["dc-b"]).await?;
     replicate(cluster, "dc-b", &["dc-b"], &["dc-a", "dc-c"]).await?;
     linked.heal();

@@ -1,7 +1,7 @@
-//! A datacenter is added to a cluster while clients work. All existing data appears in it, no request fails elsewhere,
-//! and it accepts writes as soon as it is a member.
+//! A datacenter is added to a cluster while clients work. The new datacenter receives all existing data, and accepts
+//! writes as soon as it is a member. No request fails in the other datacenters.
 //!
-//! `MERIDIAN_TEST_FULL=1` begins with 100,000 objects.
+//! With `MERIDIAN_TEST_FULL=1`, the cluster has 100,000 objects instead of 300 before the datacenter is added.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ const REQUESTS_AT_ONCE: usize = 16;
 const SETTLED: Duration = Duration::from_secs(300);
 /// A client's pause between two writes. It keeps the load low, because the test checks replication, not speed.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The offset of the new datacenter's ports from those of dc-a. They lie in an unused part of the test's port range.
+/// The offset of the new datacenter's ports from those of dc-a. With this offset, the new ports lie in an unused part
+/// of the test's port range.
 const PORTS_BEHIND: u16 = 50;
 
 fn json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
@@ -84,7 +85,8 @@ async fn users_at(cluster: &Cluster, via: &str) -> Result<Vec<[Value; 3]>> {
     Ok(users.map(|user| ["name", "id", "policies"].map(|field| user[field].clone())).collect())
 }
 
-/// Clients of the first datacenters, each with its own keys. None of their requests may fail.
+/// One client in each of the three original datacenters. Each client writes its own object keys. None of their requests
+/// may fail.
 struct Clients {
     stop: Arc<AtomicBool>,
     writes: Arc<AtomicUsize>,
@@ -137,8 +139,8 @@ impl Clients {
     }
 }
 
-/// Creates the initial data: objects, deleted ones, versions, a user, and an upload in progress. Returns the upload
-/// with the ETag of its part.
+/// Creates the initial data: objects, deleted ones, versions, a user, and an upload in progress. Returns the id of the
+/// upload and the ETag of its only part.
 async fn prepare(cluster: &Cluster) -> Result<(String, String)> {
     let a = cluster.s3("dc-a");
     a.create_bucket(BUCKET).await?;

@@ -1,5 +1,5 @@
 //! Tests `meridian drill` with real processes. The command cuts a datacenter off. Its report must name exactly the
-//! writes that would have been lost, and count the requests that were refused. If the command dies, the datacenter
+//! writes that would have been lost, and count the requests that were refused. If the command is killed, the datacenter
 //! reopens its links by itself.
 
 use std::collections::BTreeSet;
@@ -25,7 +25,8 @@ const BUCKET: &str = "drilled";
 const HOMELY: &str = "homely";
 const WRITERS: u64 = 4;
 const WRITES_MIN: u64 = 300;
-/// Latency of the links of dc-a. It keeps replication behind, so that the cut finds unreplicated writes.
+/// Latency of the links of dc-a. It makes replication lag, so that some writes are not yet replicated when dc-a is cut
+/// off.
 const DELAY: Duration = Duration::from_millis(150);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(150_000).expect("it is not 0");
 /// Tolerance for comparing the time of a write with the time of the cut. Both come from the same clock, but have a
@@ -66,7 +67,8 @@ async fn write(s3: S3, number: u64, stop: Arc<AtomicBool>, counted: Arc<AtomicU6
     Ok(acknowledged)
 }
 
-/// Starts the command with the ready file of the cluster.
+/// Starts `meridian drill` for dc-a, with `words` as additional arguments. The command reads the addresses of the
+/// cluster from `ready.json`.
 fn drill(cluster: &Cluster, words: &[&str]) -> Result<Child> {
     let mut command = Command::new(program());
     command.args(["drill", "--lose", "dc-a", "--json"]).args(words);
@@ -81,7 +83,7 @@ async fn ended(child: Child) -> Result<Value> {
     serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))
 }
 
-/// Counts the requests that a datacenter refuses.
+/// An S3 client that counts how many of its requests were refused with a 5xx status.
 struct Counted {
     s3: S3,
     refused: AtomicU64,
@@ -95,7 +97,7 @@ impl Counted {
     }
 }
 
-/// The keys that neither survivor has.
+/// Returns the keys of `writes` that can't be read in either surviving datacenter.
 async fn lost(survivors: &[Arc<Counted>; 2], writes: &[Write]) -> Result<BTreeSet<String>> {
     let (mut lost, mut reads) = (BTreeSet::new(), JoinSet::new());
     for Write { key, .. } in writes.iter().cloned() {
@@ -213,7 +215,7 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
     Ok(())
 }
 
-/// Checks that the report for an auditor is written in two formats.
+/// Checks that the drill has written its report both as JSON and as Markdown.
 fn check_files(reports: &Path) -> Result<()> {
     let files = std::fs::read_dir(reports)?.map(|file| Ok(file?.path())).collect::<Result<Vec<_>>>()?;
     let text = |ending: &str| {
@@ -226,7 +228,7 @@ fn check_files(reports: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Each datacenter has two nodes, and both nodes close their links.
+/// Each datacenter has two nodes. The drill must close the links of both nodes of dc-a.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_datacenter_heals_by_itself_when_the_command_dies() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, nodes: 2, ..ClusterOptions::new(Shape::Nodes) };

@@ -1,9 +1,9 @@
 //! Acknowledged writes are durable: after kills, failed syncs and power failures, exactly the acknowledged writes are
 //! present.
 //!
-//! Real processes run under a load of every kind of mutation. After each fault, a `Ledger` of the clients' requests
-//! determines which values may be read. Some faults need special privileges (strace, a loop mount). Their tests are
-//! reported as skipped on machines without them.
+//! Real processes run under a load of every kind of mutation. A `Ledger` records the clients' requests. After each
+//! fault, it determines which values a read may return. Some faults need special privileges (strace, a loop mount).
+//! Their tests are reported as skipped on machines without them.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use tokio::task::JoinSet;
 const BUCKET: &str = "durable";
 const CLIENTS: u64 = 16;
 
-/// A cluster of `meridian node` processes with a bucket that all datacenters know. Its limits are so small that the
-/// load constantly fills and seals volumes, flushes write buffers and starts new logs.
+/// Starts a cluster of `meridian node` processes, and creates a bucket in it. The size limits of volumes and write
+/// buffers are so small that the load constantly fills and seals volumes, flushes write buffers and starts new logs.
 async fn start_small(options: ClusterOptions) -> Result<Cluster> {
     const LIMITS: [&str; 2] = ["volume_size_mib = 12", "write_buffers_mib = 1"];
     let mut cluster = Cluster::start(options).await?;
@@ -46,7 +46,7 @@ async fn start_small(options: ClusterOptions) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// `count` clients, distributed over the datacenters in turn.
+/// Creates `count` clients, and assigns them to the datacenters round-robin.
 fn clients(cluster: &Cluster, count: u64, random: &Random) -> Vec<LoadClient> {
     let datacenters = cluster.datacenters();
     (0..count)
@@ -58,8 +58,8 @@ fn clients(cluster: &Cluster, count: u64, random: &Random) -> Vec<LoadClient> {
         .collect()
 }
 
-/// Reads everything back in every datacenter. Listings are compared only for each datacenter's own keys, because
-/// replication may still change the other keys.
+/// Reads everything back in every datacenter. In each datacenter, the listing is checked only for the keys that its own
+/// clients write, because replication may still change the other keys.
 async fn read_back_locally(cluster: &Cluster, ledger: &Arc<Ledger>, replicated: Moment) -> Result<()> {
     for datacenter in cluster.datacenters() {
         read_back(&cluster.s3(&datacenter), BUCKET, &datacenter, ledger, replicated, Scope::Own).await?;
@@ -90,7 +90,8 @@ async fn agree(cluster: &Cluster, ledger: &Arc<Ledger>) -> Result<()> {
     Ok(())
 }
 
-/// Returns once a node has opened its ports: it is then opening its stores.
+/// Waits until a starting node accepts connections. A node opens its ports before its stores, so it is then still
+/// recovering.
 async fn is_starting(cluster: &Cluster, datacenter: &str) -> Result<()> {
     let rest = cluster.rest(datacenter);
     let address = rest.trim_start_matches("http://").to_owned();
@@ -129,23 +130,23 @@ async fn acknowledged_writes_survive_the_kill_of_every_process() -> Result<()> {
     agree(&cluster, &ledger).await
 }
 
-/// A node with a failed disk must refuse requests within this time. That is shorter than its timeout for a response
-/// from its raft group.
+/// A node with a failed disk must refuse requests within this time. This is shorter than the timeout of a request to a
+/// raft group, so a node that waits for its raft group fails the test.
 const AT_ONCE: Duration = Duration::from_secs(4);
-/// How often the mutations are sent, at most, until one round is refused within `AT_ONCE`.
+/// Maximum number of rounds of mutations. The test stops at the first round that is refused within `AT_ONCE`.
 const ROUNDS_MAX: usize = 8;
 
 /// File name extensions of the kinds of files whose syncs fail.
 const DATA_FILES: &str = ".data";
 const METADATA_LOGS: &str = ".log";
 
-/// Which syncs fail, and in which files the test must find the failure.
+/// Describes the sync failures that a test injects.
 struct FailedSync {
     /// Which calls fail, in the notation of strace: `5` is the fifth call of a thread, `5+` also all later ones.
     when: &'static str,
-    /// The kind of the first file whose sync fails.
+    /// A file name extension: `DATA_FILES` or `METADATA_LOGS`. The load runs until a sync of such a file has failed.
     kind: &'static str,
-    /// Whether only syncs of files of that kind fail.
+    /// If true, only syncs of files with the extension `kind` fail. Otherwise syncs of any file can fail.
     only: bool,
 }
 
@@ -307,8 +308,7 @@ async fn nothing_is_acknowledged_while_every_sync_fails() -> Result<()> {
     nothing_is_acknowledged_after("every sync fails", fault).await
 }
 
-/// Only one sync fails. The next one would succeed although the bytes of the failed one are lost, so the node must not
-/// retry.
+/// Only one sync fails. A retry would report success although the unsynced bytes are lost, so the node must not retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_acknowledged_after_one_failed_sync_of_the_metadata_log() -> Result<()> {
     let fault = FailedSync { when: "60", kind: METADATA_LOGS, only: true };
@@ -321,7 +321,8 @@ async fn no_data_is_acknowledged_after_one_failed_sync_of_a_volume() -> Result<(
     nothing_is_acknowledged_after("one sync of a volume fails", fault).await
 }
 
-/// A cluster with all files except the logs on a disk whose power will be cut.
+/// Options for a cluster that stores its files on `disk`, whose power will be cut. The log output of the processes is
+/// stored elsewhere.
 fn on_disk(disk: &PowerDisk, datacenters: u16) -> ClusterOptions {
     let (directory, logs) = (Some(disk.path().join("cluster")), Some(disk.outside()));
     ClusterOptions { datacenters, directory, logs, ..ClusterOptions::new(Shape::Nodes) }

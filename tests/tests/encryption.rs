@@ -19,7 +19,8 @@ const PART: usize = 5 << 20;
 
 type Headers = Vec<(String, String)>;
 
-/// The three headers of a customer's key; `prefix` selects the object or the source of a copy.
+/// The three SSE-C headers that carry a customer's encryption key. `prefix` is empty for the object itself, and
+/// `copy-source-` for the source of a copy.
 fn key_headers(prefix: &str, key: &[u8; 32]) -> Headers {
     let name = |rest: &str| format!("x-amz-{prefix}server-side-encryption-customer-{rest}");
     vec![
@@ -207,7 +208,7 @@ async fn parts_and_copies_use_the_requested_encryption() -> Result<()> {
             );
         }
     }
-    // A copy onto itself is permitted, because it changes the encryption.
+    // This request may copy the object onto itself, because it changes the object's encryption.
     let onto_itself = [("x-amz-copy-source", "/made/plain"), (SSE, "AES256")];
     s3.call(Method::PUT, "/made/plain", &onto_itself, Bytes::new()).await?.ok()?;
     assert_eq!(get(&s3, "/made/plain", &[]).await?.ok()?.header(SSE), Some("AES256"));

@@ -1,6 +1,7 @@
-//! Tests `meridian replication verify`, which compares datacenters with each other. It must find changed, damaged and
-//! lost rows and changed bytes, name their keys, and repair them. It does not matter which datacenter runs the
-//! comparison. Writes that have not arrived yet are listed as backlog, and do not count as differences.
+//! Tests `meridian replication verify`, which compares datacenters with each other. It must find metadata rows that
+//! were changed, damaged or lost, and object bytes that were changed. It must report the affected keys and repair them.
+//! It does not matter which datacenter runs the comparison. Writes that have not arrived yet are listed as backlog, and
+//! do not count as differences.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -15,7 +16,7 @@ use serde_json::Value;
 const BUCKET: &str = "kept";
 const OBJECTS: usize = 30;
 const PARTITIONS: u16 = 2;
-/// An offset inside the first needle of a volume.
+/// A file offset inside the first needle (stored blob) of a volume.
 const IN_FIRST_NEEDLE: u64 = 64 + 500;
 /// Timeout of each wait. It is long enough for the datacenters to exchange their software versions on a busy machine.
 const SETTLED: Duration = Duration::from_secs(90);
@@ -28,7 +29,7 @@ fn key(index: usize) -> String {
     format!("object-{index:02}")
 }
 
-/// Runs `replication verify`. Returns whether all is equal, and the command's output.
+/// Runs `replication verify`. Returns whether the datacenters are equal, and the command's JSON output.
 fn verify(cluster: &Cluster, node: &str, more: &[&str]) -> Result<(bool, Value)> {
     let output = cluster.cli_at(node, &[&["replication", "verify", "--json"], more].concat())?;
     let listing = serde_json::from_slice(&output.stdout);
@@ -36,7 +37,7 @@ fn verify(cluster: &Cluster, node: &str, more: &[&str]) -> Result<(bool, Value)>
     Ok((output.status.success(), listing))
 }
 
-/// The differences of all nodes.
+/// Collects the differences that all nodes reported in the output of `replication verify`.
 fn differences(listing: &Value) -> Vec<Value> {
     let nodes = listing["nodes"].as_array().into_iter().flatten();
     nodes.flat_map(|node| node["differences"].as_array().into_iter().flatten()).cloned().collect()
@@ -67,8 +68,8 @@ async fn filled() -> Result<Cluster> {
         levels.into_iter().all(|level| level >= Some(2))
     })
     .await?;
-    // Wait until usage is counted before any row is damaged. Counting reads all rows, and would stop the partition at a
-    // damaged one.
+    // Wait until the bucket's usage has been counted, because the test damages rows afterwards. The count reads all
+    // rows, and a damaged row would make it stop the partition.
     wait_until("counted usage", SETTLED, async || {
         ["dc-a", "dc-b"].into_iter().all(|node| {
             let output = cluster.cli_at(node, &["bucket", "show", BUCKET, "--json"]);

@@ -7,8 +7,8 @@ use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, HttpResponse, S3, Shape, set_timing};
 
 const BUCKET: &str = "sessions";
-/// The node's clock is first behind and then ahead by this much. Both offsets are within the 15 minutes of skew that
-/// signatures tolerate, and the jump between them expires a token of 15 minutes.
+/// The node's clock is first behind and then ahead by this much. Both offsets are within the 15 minutes of clock skew
+/// that signatures tolerate. The clock jumps by 28 minutes, so a token that is valid for 15 minutes expires.
 const APART_MS: i64 = 14 * 60_000;
 
 async fn restarted(cluster: &mut Cluster, clock_offset_ms: i64) -> Result<()> {
@@ -45,7 +45,7 @@ async fn expired_session_tokens_are_rejected_as_expired() -> Result<()> {
     let form = "Action=GetCallerIdentity&Version=2011-06-15";
     let refused = session.for_service("sts").call(Method::POST, "/", &identity, form).await?;
     ensure!(refused.elements("Code") == ["ExpiredToken"], "{} {}", refused.status, refused.text());
-    // The user's own key does not expire.
+    // The user's permanent access key does not expire.
     ensure!(s3.get(BUCKET, "key").await?.is_some());
     Ok(())
 }

@@ -10,7 +10,8 @@ use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, volumes, wait_until};
 use serde_json::Value;
 
 const TTL: Duration = Duration::from_secs(8);
-/// Timeout that covers mirroring, the expiry of a volume, and commits in both control groups, on a busy machine.
+/// Timeout until a volume is dropped, on a busy machine. The volume must be mirrored and expire, and the control groups
+/// of both datacenters must commit the change.
 const DROPPED: Duration = Duration::from_secs(180);
 
 async fn assign(rest: &Rest, query: &str) -> Result<String> {

@@ -1,10 +1,11 @@
 //! A datacenter is destroyed under load, and removed with `meridian dc forget`. The command's list of lost writes must
-//! match the clients' records exactly. An acknowledged write must exist if it is not listed and is older than the time
-//! that the command reports. Every listed key must have the older version that the list names. When the destroyed
-//! datacenter is started again, it refuses writes and reports the reason.
+//! match the clients' records exactly. The command also reports the time up to which the list is complete. An
+//! acknowledged write from before that time must either exist or be listed. For each listed key, the list names the
+//! older version that remains, and a read must return that version. When the destroyed datacenter is started again, it
+//! refuses writes and reports the reason.
 //!
-//! The datacenter's links are slow, so that log entries arrive before the objects' bytes. The expected result is
-//! computed only from the clients' records.
+//! The links of the datacenter that is destroyed are slow, so that log entries arrive before the objects' bytes. The
+//! expected result is computed only from the clients' records.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -40,7 +41,7 @@ const WRITES_MIN: u64 = 400;
 /// Tolerance for comparing the time of a write with a time that the cluster reports. Both come from the same clock, but
 /// have a resolution of a millisecond.
 const STAMP_MARGIN_MS: u64 = 2;
-/// How long the command and a start may take on a machine that is busy with other tests.
+/// How long a `meridian` command or the start of a node may take on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// An acknowledged write.
@@ -79,8 +80,8 @@ async fn write(
     (acknowledged, None)
 }
 
-/// The number of the write that a survivor shows; `None` if the key does not exist. Any other result of the read is an
-/// error.
+/// Reads `key` in a surviving datacenter. Returns the number of the write that produced its body, or `None` if the key
+/// does not exist. Any other result of the read is an error.
 async fn found(s3: &S3, key: &str) -> Result<Option<u64>> {
     let response = s3.call(Method::GET, &object_path(BUCKET, key), &[], Bytes::new()).await?;
     match response.status {
@@ -138,7 +139,7 @@ async fn the_list_of_lost_writes_is_what_the_clients_know() -> Result<()> {
     ensure!(screen.value()["datacenters"].as_array().is_some_and(|rows| rows.len() == 2), "{screen}");
     linked.heal();
     it_returns_without_writes(&mut linked.cluster).await?;
-    // dc-a also knows that it was forgotten when it starts without a link to the others.
+    // dc-a must remember that it was forgotten, even if it restarts and can't reach the other datacenters.
     linked.cluster.kill("dc-a")?;
     linked.around("dc-a").for_each(LinkControl::cut);
     linked.cluster.spawn("dc-a")?;
@@ -149,7 +150,8 @@ async fn the_list_of_lost_writes_is_what_the_clients_know() -> Result<()> {
     Ok(())
 }
 
-/// Each object of dc-a has one mirror. After dc-a is lost, the surviving datacenters make a second copy.
+/// Each object that dc-a writes is copied to only one other datacenter. After dc-a is lost, the surviving datacenters
+/// make a second copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_that_one_survivor_has_are_copied_to_another() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { code: Some("100"), ..ClusterOptions::new(Shape::Nodes) }).await?;
@@ -200,8 +202,8 @@ async fn a_datacenter_without_links_gives_up_no_single_one() -> Result<()> {
     replicate(cluster, "dc-c", &ALL, &ALL).await.map(drop)
 }
 
-/// One of two datacenters is destroyed, and nodes of the surviving one are removed afterwards. Each of these nodes
-/// holds the only copy of its mirrors.
+/// One of two datacenters is destroyed, and nodes of the surviving one are removed afterwards. The mirrors on these
+/// nodes are now the only copies of their volumes, so they must be moved before a node leaves.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_datacenter_loses_nothing_when_its_nodes_leave() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, nodes: 3, code: Some("100"), ..ClusterOptions::new(Shape::Nodes) };
@@ -258,7 +260,8 @@ async fn check(
                 ensure!(shown >= expected, "{key} is {shown:?}, and not in the list; {expected:?} is known");
                 untraced += writes.iter().filter(|write| Some(write.number) > shown).count();
             }
-            // The listed write is lost, and the key has the version that the list names.
+            // The key is listed. The listed write must be lost, and a read must return the older version that the list
+            // names.
             Some(line) => {
                 let lost = writes.iter().find(|write| line["etag"] == write.etag.as_str());
                 let lost = lost.map(|write| write.number).or(unknown.get(key).copied());

@@ -1,9 +1,10 @@
 //! A datacenter is cut off for longer than the others retain their logs. Both sides continue to write, and both
-//! truncate their logs. Each side then copies the other's metadata, while the source and the destination are restarted.
-//! In the end all datacenters have the same content, and nothing that was deleted has returned.
+//! truncate their logs. Each side must then copy all metadata of the other side (a full copy). The test restarts the
+//! source and the destination during that copy. In the end all datacenters have the same content, and nothing that was
+//! deleted has returned.
 //!
-//! Real processes; traffic between datacenters passes through proxies. `log.retain_bytes` is small, so that a few
-//! thousand writes are more than the logs keep.
+//! The test uses real processes, and traffic between datacenters passes through proxies. `log.retain_bytes` is small,
+//! so that a few thousand writes exceed the log retention.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -17,11 +18,13 @@ use meridian_tests::{
 };
 
 const BUCKET: &str = "absence";
-/// The log retention, shared equally by the two partitions and the catalog: about a hundred entries each.
+/// The log retention in bytes. The two partitions and the catalog share it equally, so each keeps about a hundred
+/// entries.
 const RETAIN_BYTES: i64 = 96 << 10;
-/// Writes that run at once.
+/// Number of concurrent writes.
 const WRITERS: usize = 24;
-/// Timeout until the logs are truncated: a member counts as away after 30 s, and the logs are checked every 2 s.
+/// Timeout until the logs are truncated. They are truncated only after a datacenter has not responded for 30 s, and
+/// this is checked every 2 s.
 const CUT: Duration = Duration::from_secs(180);
 /// Timeout until the full copy is done and all logs are applied, on a busy machine.
 const MERGED: Duration = Duration::from_secs(240);
@@ -48,7 +51,7 @@ async fn listed(s3: &S3) -> Result<BTreeSet<String>> {
     Ok(s3.list(BUCKET, "").await?.into_iter().map(|(key, _)| key).collect())
 }
 
-/// Waits until the log of each node contains a text.
+/// Waits until the log output of each of `nodes` contains `text`.
 async fn logged(cluster: &Cluster, nodes: &[&str], text: &str, timeout: Duration) -> Result<()> {
     for node in nodes {
         wait_until(&format!("{node} to log {text:?}"), timeout, async || cluster.log(node).contains(text)).await?;

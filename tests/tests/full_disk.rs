@@ -26,7 +26,7 @@ fn small_disk(test: &str) -> Option<PowerDisk> {
     PowerDisk::create().map_err(|why| skipped(test, &why)).ok()
 }
 
-/// Fills a disk except for `free_bytes` bytes, with a file of this name.
+/// Creates a file called `name` that fills the disk until only `free_bytes` bytes are free. Returns its path.
 fn fill(disk: &Path, name: &str, free_bytes: u64) -> Result<PathBuf> {
     let path = disk.join(name);
     let file = std::fs::File::create(&path)?;
@@ -40,7 +40,7 @@ fn fill(disk: &Path, name: &str, free_bytes: u64) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Waits until a node is not ready for a reason that contains `text`.
+/// Waits until `/readyz` of a node returns 503, with a reason that contains `text`.
 async fn reports(cluster: &Cluster, node: &str, text: &str) -> Result<()> {
     let is_reported = async || {
         let response = cluster.get(node, "/readyz").await;
@@ -64,7 +64,7 @@ async fn holds(s3: &S3, keys: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// A datacenter of one node on a small disk, with its log elsewhere.
+/// Starts a datacenter of one node on a small disk. The node's log output is written to another disk.
 async fn on_small_disk(disk: &PowerDisk) -> Result<(Cluster, S3)> {
     let (directory, logs) = (Some(disk.path().join("cluster")), Some(disk.outside()));
     let options = ClusterOptions { datacenters: 1, directory, logs, ..ClusterOptions::new(Shape::Nodes) };
@@ -126,7 +126,7 @@ async fn a_completely_full_disk_serves_reads_and_continues_by_itself() -> Result
     reports(&cluster, "dc-a", "even deletes wait").await?;
     is_refused(&s3, "more").await?;
     holds(&s3, &["kept", "second"]).await?;
-    // A delete that waits for room succeeds when there is some.
+    // A delete that is waiting for free space succeeds as soon as space is freed.
     let make_room = async { fillers.iter().try_for_each(std::fs::remove_file) };
     let (deleted, made) = futures::join!(s3.delete(BUCKET, "second"), make_room);
     made?;
@@ -141,7 +141,7 @@ async fn a_completely_full_disk_serves_reads_and_continues_by_itself() -> Result
     holds(&s3, &["kept", "more"]).await?;
     ensure!(cluster.pid("dc-a") == process, "the process was replaced");
 
-    // A start on a full disk waits for room.
+    // A node that starts on a full disk waits until space is freed.
     wait_until("the ballast", NOTICE_DEADLINE, async || ballast.exists()).await?;
     cluster.kill("dc-a")?;
     std::fs::remove_file(&ballast)?;
@@ -181,8 +181,8 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
             ensure!(count < 2000, "the disk does not become full");
             continue;
         }
-        // All writes failed. Retry until the refusal names the full disk, which the node checks only periodically. The
-        // disk may still have room for smaller objects.
+        // All writes failed. The node checks its free space only periodically, so retry until the error says that the
+        // disk is full. Use a body of the same size, because the disk may still have room for smaller objects.
         let refused = s3.call(Method::PUT, &format!("/{BUCKET}/0"), &[], body.clone()).await?;
         let is_full = |text: &str| text.contains("nearly full") || text.contains("disk is full");
         if refused.status == 503 && is_full(&refused.text()) {
@@ -227,7 +227,7 @@ async fn one_full_node_of_three_does_not_block_writes() -> Result<()> {
     let is_noticed = async || cluster.log(&full).contains("the disk is full");
     wait_until("the full disk being noticed", NOTICE_DEADLINE, is_noticed).await?;
     for (number, node) in nodes.iter().cycle().take(30).enumerate() {
-        // A client tries again after 503, while leaderships and volumes move to the other nodes.
+        // Retry like a real client. Writes can fail with 503 while raft leadership and volumes move to the other nodes.
         let (s3, key) = (cluster.s3(node), number.to_string());
         let is_written = async || s3.put(BUCKET, &key, key.clone()).await.is_ok();
         wait_until(&format!("write {number} through {node}"), NOTICE_DEADLINE, is_written).await?;
@@ -263,8 +263,8 @@ async fn replication_to_a_full_disk_resumes_by_itself() -> Result<()> {
     cluster.wait_replicated("dc-b", &[])
 }
 
-/// A write to the metadata store's log fails for lack of space, although the disk has room. The store can't continue,
-/// and the node restarts within its process.
+/// A write to the metadata store's log fails for lack of space, although the disk has room. The store can't continue
+/// after this error, so the node must restart itself without exiting its process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_found_no_space_is_opened_again_in_place() -> Result<()> {
     if let Err(why) = SyncFault::check() {
@@ -279,7 +279,8 @@ async fn a_store_that_found_no_space_is_opened_again_in_place() -> Result<()> {
     let metadata = cluster.node_directory("dc-a").join("data/meta").canonicalize()?;
     let inject = "inject=write:error=ENOSPC:when=200";
     let words = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", "trace=write", "-e", inject];
-    // Inject the fault only into the store's write-ahead log. Its next file number is unknown, so list all likely ones.
+    // Inject the fault only into the store's write-ahead log. The number of the next log file is unknown, so list all
+    // likely file names.
     let logs = (1..200).flat_map(|number| ["-P".to_owned(), format!("{}/{number:06}.log", metadata.display())]);
     let words: Vec<String> = words.map(str::to_owned).into_iter().chain(logs).collect();
     cluster.set_wrapper(Some(("dc-a".to_owned(), words)));

@@ -1,5 +1,6 @@
-//! Invalid input at the client ports of a real process: URIs, headers, XML, chunk framing, forms and JSON, signed and
-//! unsigned. No response has a 5xx status except 501 and 503, nothing panics, and neither memory nor descriptors grow.
+//! Sends invalid input to the client ports of a real process: URIs, headers, XML, chunk framing, forms and JSON, in
+//! signed and unsigned requests. The only permitted 5xx statuses are 501 and 503. The server must not panic, and must
+//! not leak memory or file descriptors.
 //!
 //! `MERIDIAN_FUZZ_REQUESTS` sets the number of requests (5,000 by default); the seed is printed, and can be set with
 //! `MERIDIAN_TEST_SEED`.
@@ -145,7 +146,7 @@ const CHUNKS: [&str; 9] = [
     "1;\r\na\r\n0\r\nx-amz-checksum-crc32:AAAA\r\n\r\n",
     "\r\n\r\n\r\n",
 ];
-/// Forms with the boundary `b`.
+/// Bodies of type `multipart/form-data`, with the boundary `b`.
 const FORMS: [&str; 8] = [
     "--b--\r\n",
     "--b\r\nContent-Disposition: form-data; name=\"key\"\r\n\r\nk\r\n--b--\r\n",
@@ -205,7 +206,7 @@ impl Fuzz<'_> {
         self.random.below(count) == 0
     }
 
-    /// A request as bytes, and whether it is for the S3 port.
+    /// Generates a request. Returns its bytes, and whether it is for the S3 port or the REST port (true means S3).
     fn request(&self) -> Result<(Vec<u8>, bool)> {
         let is_s3 = !self.one_in(4);
         let method = self.pick(&METHODS[..if self.one_in(4) { METHODS.len() } else { 5 }]);
@@ -296,7 +297,8 @@ impl Fuzz<'_> {
     }
 }
 
-/// The status of a response, or 0 if the connection was closed without one.
+/// Sends `request` on a new connection. Returns the status of the response, or 0 if the connection was closed without
+/// one.
 async fn send_raw(address: &str, request: &[u8]) -> Result<u16> {
     let mut stream = TcpStream::connect(address).await?;
     let exchange = async {

@@ -30,10 +30,10 @@ async fn start(home: &str) -> Result<LinkedCluster> {
     Ok(linked)
 }
 
-/// Sends a conditional PUT of one key from every datacenter at the same time, each with its own body.
+/// Sends a conditional PUT of the same key to every datacenter at the same time. Each request has a different body.
 async fn race(all: &[S3], bucket: &str, key: &str, condition: (&str, &str)) -> Result<Vec<HttpResponse>> {
-    // The If-Match race needs other bodies than the first race. Equal bytes would keep the ETag, so several writers
-    // could win.
+    // The If-Match race must use different bodies than the If-None-Match race before it. A write of the same bytes
+    // would leave the ETag unchanged, so several writers could win.
     let word = if condition == ABSENT { "by" } else { "again by" };
     let path = object_path(bucket, key);
     let puts = all.iter().enumerate().map(|(place, s3)| {
@@ -85,7 +85,8 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
         listed.iter().filter_map(|row| Some((row["name"].as_str()?, row["home"].as_str()))).collect();
     ensure!(homes == [(BUCKET, Some("dc-b")), (PLAIN, None)].into(), "{homes:?}");
 
-    // With a long round trip, a datacenter that decided on its own would not yet know of the other writes.
+    // Slow down the links. A datacenter that evaluated the condition locally would then not yet know of the competing
+    // writes, and the race would have several winners.
     linked.all_links().for_each(|link| link.set_delay(Direction::Backward, Duration::from_millis(60)));
     let mut doubles = 0;
     for round in 0..12 {
@@ -122,8 +123,8 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
     let deleted = c.call(Method::POST, &format!("/{BUCKET}?delete"), &[("content-md5", &md5)], delete).await?.ok()?;
     ensure!(deleted.elements("DeleteMarker").len() == 2, "{}", deleted.text());
     ensure!(b.get(BUCKET, "race 1").await?.is_none());
-    // A multipart upload can begin in any datacenter, but belongs to the home. Its completion is checked against
-    // conditions like any other write.
+    // A client can begin a multipart upload in any datacenter, but the upload belongs to the home. The home evaluates
+    // the conditions of CompleteMultipartUpload like those of any other write.
     let path = object_path(BUCKET, "parts");
     let began = a.call(Method::POST, &format!("{path}?uploads"), &[], "").await?.ok()?;
     let upload = began.elements("UploadId").pop().context("an upload")?;
@@ -136,12 +137,13 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
     let late = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[ABSENT], complete.clone()).await?;
     ensure!(late.status == StatusCode::PRECONDITION_FAILED, "{} {}", late.status, late.text());
     let done = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[], complete).await?.ok()?;
-    // A session whose write was forwarded reads that write in its own datacenter.
+    // The write was forwarded to the home. With the token from the response, the client can read it in its own
+    // datacenter.
     let token = done.header("x-meridian-token").context("a token")?;
     let read = a.call(Method::GET, &path, &[("x-meridian-after", token)], "").await?.ok()?;
     ensure!(read.text() == "part", "{}", read.text());
 
-    // The file API refuses the write, names the home, and does not forward.
+    // The REST file API does not forward writes. Outside the home it refuses them, with an error that names the home.
     let file = format!("/buckets/{BUCKET}/file");
     let rest = |datacenter| Rest::new(&linked.cluster.rest(datacenter)).signed(linked.cluster.keys());
     let refused = rest("dc-a").call(Method::PUT, &file, &[], "file").await?;
@@ -203,7 +205,7 @@ async fn a_moving_home_is_never_in_two_datacenters() -> Result<()> {
             let (via, home) = (ALL[round % 3], ALL[(round / 2 + round) % 3]);
             moved_home(&linked, via, home).await.with_context(|| format!("move {round}"))?;
             ensure!(show(&linked, via).await?["home"] == home);
-            // Wait for some writes under each home.
+            // Wait until some writes have succeeded before the home moves again.
             let seen = taken.load(Ordering::Relaxed);
             let more = async || taken.load(Ordering::Relaxed) >= seen + 3;
             wait_until("writes are taken", Duration::from_secs(60), more).await?;
@@ -253,8 +255,8 @@ async fn a_moving_home_is_never_in_two_datacenters() -> Result<()> {
     Ok(())
 }
 
-/// Appends a word to an object as clients do: read it, and replace exactly the version that was read. Returns the
-/// number of attempts that lost to another client.
+/// Appends a word to an object with compare-and-swap: reads the object, and replaces it only if it is still unchanged.
+/// Returns the number of attempts that lost to another client.
 async fn append(s3: &S3, key: &str, word: &str) -> Result<usize> {
     let path = object_path(BUCKET, key);
     let mut lost_to: Option<String> = None;

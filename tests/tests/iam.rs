@@ -1,5 +1,5 @@
-//! The IAM query API through a real socket: users that an account creates, their permissions, and the isolation of
-//! accounts.
+//! Tests the IAM query API through a real socket. The tests cover the users that an account creates, their permissions,
+//! and the isolation between accounts.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use serde_json::Value;
 const ALLOW_ALL_S3: &str =
     r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"s3:*","Resource":"*"}]}"#;
 
-/// The S3 client of an account that the administrator creates, in a datacenter.
+/// Creates the account `name` as the administrator. Returns an S3 client of that account for `datacenter`.
 fn account(cluster: &Cluster, datacenter: &str, name: &str) -> Result<S3> {
     let (key, secret) = (format!("{}KEY", name.to_uppercase()), format!("{name}secret"));
     let words = ["user", "create", name, "--access-key", &key, "--secret-key", &secret, "--id", &format!("{name}-id")];
@@ -26,7 +26,7 @@ fn client(cluster: &Cluster, datacenter: &str, access_key: &str, secret_key: &st
     Ok(S3::new(endpoint, datacenter, access_key, secret_key))
 }
 
-/// Creates a key for a user and returns its client.
+/// Creates an access key for a user. Returns a client that signs with it.
 async fn key_of(cluster: &Cluster, datacenter: &str, iam: &S3, user: &str) -> Result<S3> {
     let made = iam.action("CreateAccessKey", &[("UserName", user)]).await?.ok()?;
     client(cluster, datacenter, &made.elements("AccessKeyId")[0], &made.elements("SecretAccessKey")[0])
@@ -71,7 +71,7 @@ async fn users_of_an_account_have_their_permissions_in_every_datacenter() -> Res
     let buckets = ann.call(Method::GET, "/", &[], Bytes::new()).await?.ok()?;
     assert_eq!(buckets.elements("Name"), ["anns-bucket", "bobs-bucket"], "the account must own bob's bucket");
 
-    // The other datacenter knows the user, its key and its policy.
+    // The other datacenter knows the user, its access keys and its policy.
     cluster.wait_replicated("dc-b", &[])?;
     let key = iam.action("ListAccessKeys", &[("UserName", "Bob")]).await?.ok()?.elements("AccessKeyId");
     assert_eq!(key.len(), 1);
@@ -82,7 +82,7 @@ async fn users_of_an_account_have_their_permissions_in_every_datacenter() -> Res
     assert_eq!(status(&bob_b, Method::GET, "/anns-bucket/key").await?, StatusCode::OK);
     assert_eq!(refused(&iam, "CreateAccessKey", &[("UserName", "Bob")]).await?, said(409, "LimitExceeded"));
 
-    // An inactive key is refused, and a user that still has keys or policies can't be deleted.
+    // An inactive access key is refused, and a user that still has access keys or policies can't be deleted.
     let off = [("UserName", "Bob"), ("AccessKeyId", &*second_key), ("Status", "Inactive")];
     iam.action("UpdateAccessKey", &off).await?.ok()?;
     let bob_2 = client(&cluster, "dc-a", &second_key, &secret)?;
@@ -121,7 +121,7 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     assert_eq!(group.elements("UserName"), ["bob"]);
     assert_eq!(refused(&iam, "DeleteGroup", &[("GroupName", "ops")]).await?, said(409, "DeleteConflict"));
 
-    // Attach a managed policy to the user. It can't be deleted while it is attached.
+    // Attach a managed policy to the user. The policy can't be deleted while it is attached.
     let made = iam.action("CreatePolicy", &[("PolicyName", "all"), ("PolicyDocument", ALLOW_ALL_S3)]).await?.ok()?;
     let arn = made.elements("Arn").remove(0);
     assert_eq!(arn, "arn:aws:iam::ann-id:policy/all");
@@ -134,7 +134,8 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     let absent = [("UserName", "bob"), ("PolicyArn", "arn:aws:iam::aws:policy/Nothing")];
     assert_eq!(refused(&iam, "AttachUserPolicy", &absent).await?, said(404, "NoSuchEntity"));
 
-    // Another account finds none of these users; a user of this account can manage others only with permission.
+    // The account eve can't see the users of the account ann. Within an account, a user needs permission to manage
+    // other users.
     assert_eq!(refused(&eves, "GetUser", &[("UserName", "bob")]).await?, said(404, "NoSuchEntity"));
     assert_eq!(refused(&eves, "DeleteUser", &[("UserName", "ann")]).await?, said(404, "NoSuchEntity"));
     eves.action("CreateUser", &[("UserName", "bob")]).await?.ok()?;
@@ -145,7 +146,8 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     assert_eq!(bobs.action("ListUsers", &[]).await?.ok()?.elements("UserName"), ["bob"]);
     assert_eq!(refused(&bobs, "GetUser", &[("UserName", "eve")]).await?, said(404, "NoSuchEntity"));
 
-    // A deny may depend on the attached policy, on the requested tags, and on the tags of the affected user.
+    // The condition of a Deny statement can test the policy that is being attached, the tags in the request, and the
+    // tags of the affected user.
     let deny = r#"{"Version":"2012-10-17","Statement":[
         {"Effect":"Deny","Action":"iam:AttachUserPolicy","Resource":"*",
          "Condition":{"ArnLike":{"iam:PolicyARN":"arn:aws:iam::aws:policy/Administrator*"}}},
@@ -196,7 +198,7 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     Ok(())
 }
 
-/// The client of a session: it sends its token with every request.
+/// A client with temporary credentials. It sends the session token with every request.
 struct SessionClient {
     s3: S3,
     token: String,
@@ -249,7 +251,8 @@ async fn trusted_users_assume_a_role_whose_session_is_valid_everywhere() -> Resu
         assert_eq!(session.call(Method::PUT, "/anns-bucket/key").await?, said(403, "AccessDenied"));
     }
 
-    // Without its token, with another one, or with a modified one, the session is not authenticated.
+    // A session's access key is refused without its token, and with the token of another session. A permanent access
+    // key is refused if the request has a token.
     let session = SessionClient::of(&cluster, "dc-a", &made)?;
     let bare = session.s3.call(Method::GET, "/anns-bucket/key", &[], Bytes::new()).await?;
     assert_eq!(refusal(&bare), said(403, "InvalidAccessKeyId"));

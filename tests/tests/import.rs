@@ -23,7 +23,7 @@ fn json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// Appends the endpoint and keys of the import's source to the arguments of a command.
+/// Appends the endpoint and credentials of the import's source to the arguments of a command.
 fn source_words<'w>(words: &[&'w str], endpoint: &'w str, keys: (&'w str, &'w str)) -> Vec<&'w str> {
     let source = ["--from", endpoint, "--access-key", keys.0, "--secret-key", keys.1];
     [words, &source].concat()
@@ -38,7 +38,8 @@ async fn wait_for_state(cluster: &Cluster, states: &[&str]) -> Result<()> {
     waited.await.with_context(|| format!("not {states:?}: {last:#}"))
 }
 
-/// Waits for the feature level that imports need. A new cluster first has to learn which releases its nodes run.
+/// Waits until the cluster reaches the feature level that imports need. A new cluster raises its feature level only
+/// after it has learned which releases its nodes run.
 async fn wait_until_imports_are_known(cluster: &Cluster) -> Result<()> {
     let are_known = async || {
         let status = json(cluster, &["status"]).unwrap_or_default();
@@ -51,7 +52,8 @@ async fn get(s3: &S3, bucket: &str, key: &str) -> Result<HttpResponse> {
     s3.call(Method::GET, &object_path(bucket, key), &[], Bytes::new()).await
 }
 
-/// One line per version or delete marker, in listing order: key, ETag (empty for a marker), time and `IsLatest`.
+/// Returns one line per version or delete marker, in listing order. A line contains the key, the ETag (empty for a
+/// marker), the modification time and `IsLatest`.
 async fn versions(s3: &S3, bucket: &str) -> Result<Vec<String>> {
     let listed = s3.call(Method::GET, &format!("/{bucket}?versions"), &[], Bytes::new()).await?.ok()?.text();
     let entries = listed.split("<Key>").skip(1).map(|entry| {
@@ -95,7 +97,8 @@ async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
 
     new.wait_replicated("dc-b", &[])?;
 
-    // From now on clients use the new cluster. Every object is visible, wherever its bytes are stored.
+    // From now on clients use the new cluster. Every object is visible there, even if its bytes are still only in the
+    // old store.
     let listed = a.list("plain", "").await?;
     assert_eq!(listed.len(), OBJECTS + 1);
     for (s3, number) in [(&a, OBJECTS - 1), (&b, OBJECTS - 2)] {

@@ -3,7 +3,7 @@
 //! writes.
 //! Runs alone, because other load would distort the results.
 //!
-//! Real processes; traffic between datacenters passes through proxies (`LinkedCluster`).
+//! The tests use real processes, and traffic between datacenters passes through proxies (`LinkedCluster`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,9 +19,9 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 const BUCKET: &str = "crossing";
-/// Six clients, together about 400 requests a second.
+/// In three datacenters, this plan has six clients. Together they send about 400 requests a second.
 const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 2, pause: Duration::from_millis(15) };
-/// The tests run one at a time.
+/// Each test holds this lock, so that the tests run one at a time.
 static MACHINE: Mutex<()> = Mutex::const_new(());
 
 /// Whether `MERIDIAN_TEST_FULL` is set. Nothing else runs on the machine then, so the strict limits apply.
@@ -74,10 +74,10 @@ async fn a_frozen_datacenter_does_not_slow_others_and_catches_up() -> Result<()>
     converge(cluster, BUCKET, &journal).await
 }
 
-/// Delay of one direction of the link over which writes are measured.
+/// One-way delay of each link while the replication latency is measured.
 const DELAY: Duration = Duration::from_millis(10);
 
-/// How long after its acknowledgement a write of one datacenter can be read in the other: the median and the 99th
+/// Measures the time from the acknowledgement of a write by `a` until `b` can read it. Returns the median and the 99th
 /// percentile.
 async fn visible_after(a: &S3, b: &S3, round: usize) -> Result<(Duration, Duration)> {
     const PUTS: u64 = 2000;
@@ -160,8 +160,8 @@ async fn a_node_started_with_a_fast_clock_accepts_no_writes_until_corrected() ->
     cluster.spawn("dc-a")?;
     let serves_reads = async || a.list(BUCKET, "").await.is_ok();
     wait_until("dc-a serving reads", CONVERGE_DEADLINE, serves_reads).await?;
-    // The node compares its clock with its peers before it issues a timestamp. So even the first write is refused, with
-    // the reason.
+    // The node compares its clock with its peers before it issues a timestamp. So even the first write is refused, and
+    // the error gives the reason.
     let refused = a.call(http::Method::PUT, &format!("/{BUCKET}/from-a"), &[], "ahead").await?;
     ensure!(refused.status == 503 && refused.text().contains("peers disagree"), "{refused:?}");
     b.put(BUCKET, "from-b", "right").await?;

@@ -1,5 +1,5 @@
-//! A datacenter leaves: `meridian dc remove` returns when all its data is stored in the other datacenters. This
-//! includes the data that it alone stored, and its mirrors of other datacenters.
+//! Tests `meridian dc remove`. The command returns when the remaining datacenters store all data of the datacenter that
+//! leaves. This includes data that had no other copy, and the mirrors that it kept for other datacenters.
 
 use std::time::Duration;
 

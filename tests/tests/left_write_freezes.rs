@@ -1,7 +1,7 @@
 //! To delete a bucket or set its home, one datacenter (the coordinator) first blocks writes to the bucket everywhere: a
-//! write freeze. These tests crash the coordinator in the middle, with real processes. If it had committed nothing, all
-//! datacenters lift their freezes by themselves. Otherwise they apply its decision (rules `freeze-bucket-everywhere`
-//! and `home-takes-all-writes`).
+//! write freeze. These tests use real processes, and kill the coordinator while the freeze is in place. If it had not
+//! committed the change yet, all datacenters lift their freezes by themselves. Otherwise they apply the change (rules
+//! `freeze-bucket-everywhere` and `home-takes-all-writes`).
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ const COORDINATOR: &str = "dc-a";
 /// Long enough for a restart and a few requests on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Starts a cluster with a bucket. The coordinator will pause when it reaches the stop point `place` in its code. Also
-/// returns the path of the file that it creates at that point.
+/// Starts a cluster with a bucket. The coordinator will pause when it reaches the stop point `place` in its code. It
+/// creates a file when it pauses. Returns the cluster and the path of that file.
 async fn start(place: &str) -> Result<(Cluster, std::path::PathBuf)> {
     let mut cluster = Cluster::create(ClusterOptions::new(Shape::Nodes))?;
     let held = cluster.node_directory(COORDINATOR).join("held");
@@ -41,7 +41,7 @@ async fn a_bucket_stays_writable_if_the_coordinator_of_its_deletion_crashed() ->
     let deleting = tokio::spawn(async move { client.call(Method::DELETE, &format!("/{BUCKET}"), &[], "").await });
     wait_until("the deletion being agreed on", TIMEOUT, async || held.exists()).await?;
     for datacenter in ALL {
-        // A frozen bucket returns 503, which clients retry, and not 409.
+        // A write to a frozen bucket must fail with 503 rather than 409, because clients retry after 503.
         ensure!(put(&cluster, datacenter, "early").await? == StatusCode::SERVICE_UNAVAILABLE, "{datacenter}");
     }
     cluster.kill(COORDINATOR)?;
@@ -99,7 +99,7 @@ async fn a_committed_home_reaches_all_datacenters_without_its_coordinator() -> R
     ensure!(creating.await?.is_err());
     cluster.spawn(COORDINATOR)?;
     cluster.wait_ready().await?;
-    // Writes succeed in the home, and from the other datacenters, which forward them to the home.
+    // Writes must succeed in every datacenter. The home, dc-b, accepts them itself, and the others forward them to it.
     for datacenter in ["dc-b", "dc-c", COORDINATOR] {
         let (s3, path) = (cluster.s3(datacenter), object_path("homely", datacenter));
         wait_until("writes being taken", TIMEOUT, async || {

@@ -1,5 +1,5 @@
-//! Lifecycle rules, with a day shortened to two seconds. Everything that is due must expire in every datacenter, and
-//! nothing else.
+//! Tests lifecycle rules, with a day shortened to two seconds. Everything that is due must expire in every datacenter.
+//! Nothing else may expire.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::Method;
 use meridian_tests::{Cluster, ClusterOptions, S3, Shape, wait_until};
 
-/// Timeout of an expiration after two days of two seconds, on a busy machine.
+/// Timeout of an expiration, on a busy machine. An object is due after at most two of the shortened days.
 const SOON: Duration = Duration::from_secs(40);
 
 async fn cluster(datacenters: u16) -> Result<Cluster> {
@@ -96,7 +96,7 @@ async fn versions_expire_once_across_datacenters_and_locked_ones_remain() -> Res
     cluster.wait_replicated("dc-b", &[])?;
     assert_eq!(versions(&b, "versioned").await?, (4, 0));
 
-    // Current versions get one delete marker each, whatever the number of datacenters.
+    // Each expired current version gets exactly one delete marker, not one from each datacenter.
     let expire = rules(&format!("<Rule><ID>x</ID><Filter/>{ON}<Expiration><Days>1</Days></Expiration></Rule>"));
     put(&a, "/versioned?lifecycle", &expire).await?;
     for s3 in [&a, &b] {
@@ -104,8 +104,8 @@ async fn versions_expire_once_across_datacenters_and_locked_ones_remain() -> Res
             .await?;
     }
 
-    // Noncurrent versions are removed, except the locked one. Then the delete marker without remaining versions is
-    // removed too.
+    // Noncurrent versions are removed, except the locked one. The key `plain` then has only a delete marker left, which
+    // is removed too.
     let remove = rules(&format!(
         "<Rule><ID>x</ID><Filter/>{ON}<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>\
          </NoncurrentVersionExpiration>\

@@ -1,7 +1,8 @@
-//! Limits and timeouts of links: the rate limit in `[replication]`, `replication wait` for a datacenter that accepts
-//! connections but never responds, and a shutdown while other datacenters have long polls pending.
+//! Tests the limits and timeouts of links between datacenters. One test covers the rate limit in the `[replication]`
+//! section of `node.toml`. Others run `replication wait` while a link is interrupted, or while a datacenter accepts
+//! connections but never responds. The last one stops a node while other datacenters have long polls pending.
 //!
-//! Real processes; traffic between datacenters passes through proxies if a test breaks it.
+//! The tests use real processes. In tests that break links, traffic between datacenters passes through proxies.
 
 use std::process::Output;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use meridian_tests::{Cluster, ClusterOptions, LinkedCluster, Shape, command_at, 
 const BUCKET: &str = "limited";
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// `replication wait`, requested from dc-a.
+/// Runs `replication wait` in dc-a. The command waits until the writes of `from` have reached `destinations`.
 async fn wait(cluster: &Cluster, from: &str, destinations: &str, timeout: &str) -> Result<Output> {
     let words = ["replication", "wait", "--until", "now", "--from", from, "--in", destinations, "--timeout", timeout];
     command_at(cluster, "dc-a", &words).await
@@ -73,7 +74,8 @@ async fn wait_times_out_for_an_unresponsive_datacenter_and_reports_the_link() ->
     cluster.s3("dc-a").put(BUCKET, "key", "not in dc-b").await?;
     for timeout in [1, 3] {
         let mut quickest = Duration::MAX;
-        // A stalled machine spoils one attempt, but a wait without a timeout would spoil all of them.
+        // Try up to three times. A stalled machine may delay one attempt, but a command that ignores its timeout is
+        // late every time.
         for _ in 0..3 {
             let began = Instant::now();
             let output = wait(cluster, "dc-a", "dc-b,dc-c", &format!("{timeout}s")).await?;
@@ -114,13 +116,14 @@ async fn wait_retries_a_request_lost_with_its_connection() -> Result<()> {
     Ok(())
 }
 
-/// `replication wait` queries the origin for its current position, and the destination for its progress. The first
-/// round interrupts the former request, and the second round the latter.
+/// `replication wait` queries the origin for its current position, and the destination for its progress. The command
+/// runs in dc-a, so only its request to dc-b crosses the interrupted link. dc-b is the origin in the first round, and
+/// the destination in the second.
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_succeeds_over_a_repeatedly_interrupted_link() -> Result<()> {
     const BREAKS: u32 = 40;
     const PAUSE: Duration = Duration::from_millis(50);
-    /// Delay of one direction. With it, no request gets its response between two breaks.
+    /// One-way delay of the link. A round trip takes longer than `PAUSE`, so no request completes between two resets.
     const DELAY: Duration = Duration::from_millis(100);
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     let cluster = &linked.cluster;

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 const BOTH: [&str; 2] = ["dc-a", "dc-b"];
 const GUARDED: &str = "guarded";
-/// A bucket without a budget, which shows that more would be lost without one.
+/// A bucket without a budget, for comparison. It must lose more than the budget of `GUARDED` allows.
 const PLAIN: &str = "plain";
 const WRITERS: u64 = 3;
 const BUDGET_MS: u64 = 2_000;
@@ -85,7 +85,8 @@ async fn write(s3: S3, bucket: &'static str, prefix: String, stop: Arc<AtomicBoo
     acknowledged
 }
 
-/// The writes that the survivor can't read, because their entries or their bytes are missing.
+/// Returns the writes that can't be read in the surviving datacenter, because their metadata or their bytes are
+/// missing.
 async fn lost(survivor: &S3, writes: Vec<Write>) -> Result<Vec<Write>> {
     let (mut lost, mut reads) = (Vec::new(), JoinSet::new());
     for write in writes {
@@ -108,7 +109,7 @@ async fn lost(survivor: &S3, writes: Vec<Write>) -> Result<Vec<Write>> {
     Ok(lost)
 }
 
-/// The time from the acknowledgement of the oldest of these writes to the start of the newest.
+/// The time span of the writes to `bucket`: from the acknowledgement of the oldest write to the start of the newest.
 fn span_ms(writes: &[Write], bucket: &str) -> u64 {
     let of_bucket = || writes.iter().filter(|write| write.bucket == bucket);
     let newest = of_bucket().map(|write| write.began_ms).max().unwrap_or_default();

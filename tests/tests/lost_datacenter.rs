@@ -1,8 +1,8 @@
-//! A datacenter is permanently lost under load. Every acknowledged write that the survivors do not have must have been
-//! shown as not replicated in the last status before the loss (promise 6 in docs/rules.md).
+//! A datacenter is permanently lost under load. Some acknowledged writes are then missing in the surviving datacenters.
+//! The last status before the loss must have reported each of them as not yet replicated (promise 6 in docs/rules.md).
 //!
-//! The datacenter's links are slow, so that there are writes to lose. The test never inspects its disks. It records
-//! what was acknowledged and when, and checks what each survivor has on its own.
+//! The links of the lost datacenter are slow, so that there are writes to lose. The test never inspects that
+//! datacenter's disks. It records what was acknowledged and when, and checks what each survivor has on its own.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ const WRITES_MIN: u64 = 400;
 /// Tolerance for comparing the time of a write with a watermark. Both come from the same clock, but have a resolution
 /// of a millisecond.
 const STAMP_MARGIN_MS: u64 = 2;
-/// Concurrent GETs at one survivor. The number is high, because each GET that finds an entry without its bytes waits
-/// for unreachable datacenters.
+/// Number of concurrent GETs in one surviving datacenter. It is high because many GETs are slow: if an object's bytes
+/// are missing, the GET tries to fetch them from datacenters that are unreachable.
 const READS_AT_ONCE: usize = 600;
 
 /// An acknowledged write.
@@ -150,7 +150,7 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
         writers.spawn(write(linked.cluster.s3("dc-a"), number, random.split(), stop, counted));
     }
 
-    // The last status that an operator could have seen: from the datacenter that will be lost, and from a survivor.
+    // Keep the last status that an operator could have seen in dc-a, which will be lost, and in dc-b, which survives.
     let mut last = Vec::new();
     let has_enough_writes = async || {
         let screens = tokio::try_join!(query_status(&linked.cluster, "dc-a"), query_status(&linked.cluster, "dc-b"));
@@ -187,7 +187,9 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
     Ok(())
 }
 
-/// Checks that every lost write is newer than the watermarks that the status showed.
+/// Checks a status against what the survivors have. A survivor must have every write that is older than its watermarks
+/// in the status. Unless the report of dc-a is stale, the status must also count at least the writes and bytes that
+/// were acknowledged before it and then lost.
 fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> Result<()> {
     let mut durable_anywhere_ms = 0;
     for (survivor, found) in survivors {

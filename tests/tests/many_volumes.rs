@@ -1,5 +1,5 @@
-//! Nodes with more volumes than file descriptors: writes, mirrors and reads continue, idle volumes cost almost nothing,
-//! and the web console shows them without delay.
+//! Tests nodes whose volumes have more files than a process may keep open. Writes, mirroring and reads must continue to
+//! work. Idle volumes must use almost no CPU time, and the web console must stay fast.
 //!
 //! `MERIDIAN_TEST_FULL=1` measures a node with 10,000 volumes and a million objects, and needs 14 GB of disk.
 
@@ -51,15 +51,16 @@ const CONSOLE: [(&str, &str); 14] = [
 ];
 const CONSOLE_ROUNDS: usize = 9;
 
-/// The number of small objects, and the limit for the median latency of a console request. The limit is higher in a
-/// short run, which shares the machine with other tests.
+/// Returns the number of small objects, and the limit for the median latency of a console request. The limit is higher
+/// in a short run, which shares the machine with other tests.
 fn console_size() -> (usize, Duration) {
     let is_full = std::env::var_os("MERIDIAN_TEST_FULL").is_some();
     if is_full { (1_000_000, Duration::from_millis(200)) } else { (2_000, Duration::from_secs(2)) }
 }
 
-/// The number of volumes, and the percentage of a core that an idle node may use. The design promises 3 %. A short run
-/// allows more, because in the test build even an empty node uses most of that allowance.
+/// Returns the number of volumes, and the percentage of a core that an idle node may use. The design promises 3 %. A
+/// short run (without `MERIDIAN_TEST_FULL`) has a higher limit, because a test build is slower and uses much CPU time
+/// even on an empty node.
 fn size() -> (usize, f64) {
     if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { (10_000, 3.0) } else { (560, 25.0) }
 }
@@ -137,7 +138,7 @@ async fn more_volumes_than_descriptors_are_written_mirrored_and_cheap_at_rest() 
     s3.create_bucket(BUCKET).await?;
     let puts = (0..count).map(|index| {
         let s3 = &s3;
-        // Like every client, the test retries a write when no volume has room for a moment.
+        // A write can fail briefly because no volume has room. Retry it, as a real client does.
         let written = async move || s3.put(BUCKET, &index.to_string(), body(index)).await.is_ok();
         async move { wait_until("a write", WRITTEN, written).await.with_context(|| format!("object {index}")) }
     });

@@ -45,7 +45,7 @@ struct Counts {
     writes: AtomicUsize,
     failed_puts: AtomicUsize,
     failed_gets: AtomicUsize,
-    /// Reads whose first retry failed too.
+    /// Retries of reads that failed too. One read can be counted several times.
     failed_get_retries: AtomicUsize,
 }
 
@@ -115,7 +115,7 @@ async fn put(s3: &[S3], step: usize, (key, round): (usize, usize), counts: &Coun
     Ok(())
 }
 
-/// A read that fails tries the other nodes in turn, as a load balancer does.
+/// Reads a key and checks its content. Retries a failed read at the other nodes in turn, as a load balancer does.
 async fn get(s3: &[S3], step: usize, (key, round): (usize, usize), counts: &Counts) -> Result<()> {
     let mut failed = None;
     for attempt in 0..=s3.len() {
@@ -163,7 +163,7 @@ async fn wait_for_map(cluster: &Cluster, node: &str) -> Result<()> {
     .await
 }
 
-/// Waits until every volume has all of its copies, and no copy is in progress.
+/// Waits until every volume has all of its copies, and no volume is being transferred.
 async fn wait_for_repair(cluster: &Cluster, node: &str) -> Result<()> {
     let mut last = Value::Null;
     let is_done = async || {
@@ -193,7 +193,7 @@ fn run(cluster: &Cluster, words: &[&str]) -> Result<String> {
 struct Size {
     partitions: u16,
     volume_mib: u64,
-    /// Objects of 4 MiB that exist from the start.
+    /// Number of 4 MiB objects that are written before the clients start.
     large_objects: usize,
     clients: usize,
     /// Whether failed attempts of clients count as errors. On a busy machine any request can time out.
@@ -258,7 +258,7 @@ async fn a_dead_node_is_replaced_while_clients_work() -> Result<()> {
     ensure!(failed == 0 || !size.is_strict, "{failed} reads failed after their first retry");
     ensure!(moved * 10 <= lost * 11, "{moved} bytes were copied for {lost}");
 
-    // The new node votes, so the datacenter continues without one of the other nodes.
+    // Wait until the new node is a raft voter. The datacenter must then continue when one of the old nodes fails.
     wait_until("the new node leading a partition", SETTLED, async || {
         node_entry(&cluster, "dc-a-1", "dc-a-4").is_ok_and(|node| node["leads"].as_u64() > Some(0))
     })
@@ -316,7 +316,8 @@ fn are_even(counts: &[u64]) -> bool {
     counts.iter().all(|count| (count * nodes).abs_diff(sum) <= (sum * PERCENT / 100).max(nodes - 1))
 }
 
-/// How many partitions each node has a replica of, and how many it leads, according to its own status.
+/// Returns two counts for each node: its partition replicas, and the partitions that it leads. Both come from the
+/// node's own status.
 fn partitions(cluster: &Cluster, names: &[&str]) -> Result<(Vec<u64>, Vec<u64>)> {
     let (mut held, mut led) = (Vec::new(), Vec::new());
     for name in names {

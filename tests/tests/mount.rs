@@ -1,8 +1,9 @@
-//! A mounted bucket. Files that programs write are visible through S3 and in other datacenters. Attributes are kept,
-//! and locks work across mounts. A mount fails over when its datacenter is down, and its memory stays bounded when
-//! nothing can be stored.
+//! Tests `meridian mount`. Files that programs write are visible through S3 and in other datacenters. Attributes are
+//! kept, and locks work across mounts. A mount fails over when its datacenter is down, and its memory stays bounded
+//! when nothing can be stored.
 //!
-//! Skipped where FUSE is missing. `MERIDIAN_TEST_FULL=1` writes six files of 1 GiB while the store is down for 30 s.
+//! The tests are skipped on machines without FUSE. `MERIDIAN_TEST_FULL=1` writes six files of 1 GiB while the store is
+//! down for 30 s.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -54,7 +55,7 @@ impl Mount {
         Ok(mount)
     }
 
-    /// Stops it like `systemctl stop`, and waits until everything is stored.
+    /// Sends SIGTERM to the mount, as `systemctl stop` does. Waits until it has stored everything and exited.
     async fn stop(mut self) -> Result<()> {
         let pid = self.process.id().to_string();
         ensure!(Command::new("kill").args(["-TERM", &pid]).status()?.success());
@@ -140,7 +141,7 @@ async fn programs_use_a_bucket_like_a_disk() -> Result<()> {
         assert_eq!((text.as_str(), fs::read_to_string(at.join("two"))?.as_str()), ("TWO!", "one"));
         fs::remove_file(at.join("two"))?;
 
-        // Renames replace, and an open file that is deleted can still be used.
+        // A rename replaces an existing file. An open file can still be used after it is deleted.
         fs::rename(at.join("large"), at.join("d/tool"))?;
         assert!(fs::read(at.join("d/tool"))? == expected && !at.join("large").exists());
         fs::rename(at.join("d"), at.join("e"))?;
@@ -193,8 +194,8 @@ async fn mounts_see_each_other_and_survive_their_datacenter() -> Result<()> {
             OpenOptions::new().append(true).open(mount)?.write_all(text.as_bytes())?;
         }
         assert_eq!(fs::read_to_string(second.join("f"))?, "one two three");
-        // A lock through one mount excludes the other mount. Python calls fcntl here, because every test machine has
-        // it.
+        // While a file is locked through one mount, it can't be locked through the other. The test calls fcntl from
+        // Python, because Python is installed on every test machine.
         let take = "import fcntl,sys\nf=open(sys.argv[1],'r+')\nfcntl.lockf(f,fcntl.LOCK_EX|fcntl.LOCK_NB)\n";
         let hold = format!("{take}print('held',flush=True)\nsys.stdin.read()");
         let mut holder = Command::new("python3")
@@ -286,7 +287,8 @@ async fn writers_wait_while_the_store_is_down() -> Result<()> {
         .collect();
     wait_until("the first megabytes", DEADLINE, async || written.load(Ordering::Relaxed) >= 20).await?;
     cluster.kill("dev")?;
-    // The writers can add at most the 16 MiB of the buffer, and one piece each that is in progress.
+    // While the store is down, the writers can only fill the 16 MiB write buffer. In addition, each writer may complete
+    // the piece that it is writing.
     let last = written.load(Ordering::Relaxed) + 16 + WRITERS;
     let began = Instant::now();
     while began.elapsed() < outage {
@@ -312,7 +314,7 @@ async fn writers_wait_while_the_store_is_down() -> Result<()> {
     mount.stop().await
 }
 
-/// A Python program in the directory of a mount, which runs one line at a time.
+/// A Python process whose working directory is a mount. It executes the lines that the test sends, one at a time.
 struct Program {
     process: tokio::process::Child,
     done: Lines<tokio::io::BufReader<tokio::process::ChildStdout>>,
@@ -368,7 +370,7 @@ async fn the_budget_is_whole_after_a_kill_a_truncation_and_an_unmount_in_the_mid
     let start = async || Mount::start(&cluster, "disk", "mnt", &["--write-buffer-mib", "16"]).await;
     let mount = start().await?;
 
-    // A writer is killed while it has parts in memory and in an upload.
+    // Kill a writer while some parts of its file are buffered in memory and others are being uploaded.
     let mut program = Program::start(&mount)?;
     program.run("file = open('killed', 'wb', 0); file.write(b'x' * 12 * M)").await?;
     cluster.freeze("dev")?;

@@ -74,8 +74,8 @@ async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable()
     let refused = b.call(Method::PUT, &part, &[], "x").await?;
     ensure!(refused.status == StatusCode::SERVICE_UNAVAILABLE, "{} {}", refused.status, refused.text());
     ensure!(refused.text().contains("datacenter dc-a") && refused.header("retry-after").is_some(), "{refused:?}");
-    // Requests with an invalid signature are not forwarded: they are refused here, even while the other datacenter
-    // can't be reached.
+    // A request with invalid credentials is not forwarded. dc-b refuses it with 403 itself, even while dc-a can't be
+    // reached.
     let forged = S3::new(b.endpoint(), "dc-b", "nobody", "nothing");
     let forged = forged.call(Method::PUT, &part, &[], "x").await?;
     ensure!(forged.status == StatusCode::FORBIDDEN, "{} {}", forged.status, forged.text());
@@ -89,8 +89,8 @@ async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable()
     Ok(())
 }
 
-/// With SSE-C, each part carries the customer's key. If the client used TLS, the key is forwarded to the upload's
-/// datacenter, which must accept it.
+/// With SSE-C, each part carries the customer's encryption key. If the client used TLS, the key is forwarded to the
+/// upload's datacenter, which must accept it.
 #[tokio::test(flavor = "multi_thread")]
 async fn customer_keys_of_parts_are_forwarded_only_for_tls_clients() -> Result<()> {
     let key = STANDARD.encode([7u8; 32]);

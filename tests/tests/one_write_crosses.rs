@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, Shape, contented, object_path, plain_get, wait_until};
 
-/// Bytes that are unique to an object.
+/// Generates `size` pseudo-random bytes. Each `seed` gives different content.
 fn content(seed: u64, size: usize) -> Bytes {
     let mut word = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(size + 8);

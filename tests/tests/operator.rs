@@ -1,7 +1,8 @@
 //! Tests what an operator sees. The status is the same in every datacenter. Its text, JSON and exit code show which
-//! link lags and by how much. A mirror that can't fetch some bytes is listed as parked, and continues after a retry.
+//! link lags and by how much. If a mirror can't fetch some bytes from its source, it is listed as "parked". It
+//! continues after a retry.
 //!
-//! Real processes, with links between them that a test slows down.
+//! The tests use real processes, and slow down or cut the links between them.
 
 use std::num::NonZeroU64;
 use std::os::unix::process::CommandExt;
@@ -36,7 +37,7 @@ fn missing_bytes(screen: &Value, datacenter: &str, to: &str) -> Option<u64> {
     missing.iter().find(|row| row["datacenter"] == to)?["bytes"].as_u64()
 }
 
-/// Whether nothing is pending anywhere and every catalog has the same position.
+/// Whether a status shows that all writes are replicated, and that all datacenters have the same catalog position.
 fn is_settled(screen: &Value) -> bool {
     let rows = |name: &str| screen[name].as_array().cloned().unwrap_or_default();
     let positions: Vec<u64> = rows("datacenters").iter().filter_map(|row| row["catalog_position"].as_u64()).collect();
@@ -193,7 +194,8 @@ fn set_delays(linked: &LinkedCluster, delay: Duration) {
 /// Returns the status of dc-a once a new report of the slow dc-b has arrived, or dc-b is shown as unreachable.
 async fn slow_screen(cluster: &Cluster) -> Result<Value> {
     let (mut last, mut ages) = (Value::Null, Vec::new());
-    // A slow report still arrives after the status is printed. A decreasing report age shows that this has happened.
+    // The status command does not wait for the slow report of dc-b, but dc-a still receives it later. When that
+    // happens, the age of the report decreases from one status to the next.
     let followed = async || {
         let Ok(screen) = ReplicationScreen::of(cluster, "dc-a").await else { return false };
         last = screen.value().clone();

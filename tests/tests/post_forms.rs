@@ -1,4 +1,5 @@
-//! Browser forms through the socket: signed and anonymous ones, what their policies forbid, and the responses.
+//! Tests uploads from browser forms (S3 POST Object) through a real socket. The tests cover signed and anonymous forms,
+//! forms that violate their policy, and the responses.
 
 use anyhow::{Context, Result};
 use base64::Engine;
@@ -58,7 +59,8 @@ impl Target {
         Ok(Self { endpoint, bucket, access_key: access_key.to_owned(), secret_key: secret_key.to_owned() })
     }
 
-    /// Adds a policy that allows the form's fields, with `conditions`, and its signature.
+    /// Adds a policy and its signature to a form. The policy contains `conditions`, and allows the current value of
+    /// every other field of the form.
     fn sign(&self, mut form: Fields, conditions: &[Value], expiration: &str) -> Fields {
         let credential = format!("{}/{DAY}/dc-a/s3/aws4_request", self.access_key);
         form.extend(fields(&[
@@ -90,7 +92,7 @@ impl Target {
         Ok(HttpResponse { status: head.status, headers: head.headers, body: body.collect().await?.to_bytes() })
     }
 
-    /// Sends a form with a file, with a signature that does not expire during the test.
+    /// Signs and sends a form that uploads `content`. Its policy does not expire during the test.
     async fn post(&self, form: &[(&str, &str)], conditions: &[Value], content: &[u8]) -> Result<HttpResponse> {
         let form = self.sign(fields(form), conditions, "2099-01-01T00:00:00Z");
         self.send(form_body(&form, Some(("file.txt", content)))).await

@@ -1,10 +1,11 @@
-//! Tests Meridian's main promise. During a network partition (a cut), both sides serve without interruption and mutate
-//! the same keys. After the heal, every datacenter has the same content, and the newest write of each key has won. No
-//! deleted key has returned, and `meridian replication conflicts` lists exactly the writes that lost.
+//! Tests Meridian's main promise. During a network partition (a cut), both sides serve requests without interruption
+//! and change the same keys. After the partition has healed, every datacenter has the same content, and the newest
+//! write of each key has won. No deleted key has returned, and `meridian replication conflicts` lists exactly the
+//! writes that lost.
 //!
-//! The test computes the expected result only from the responses that its clients received (`Rivalry`). The short form
-//! runs until the status shows the cut; with `MERIDIAN_TEST_FULL=1` the cut lasts 60 s and at least 10,000 requests are
-//! sent.
+//! The test computes the expected result only from the responses that its clients received (`Rivalry`). By default, the
+//! cut lasts until the status shows it and 600 requests were served. With `MERIDIAN_TEST_FULL=1` the cut lasts 60 s and
+//! at least 10,000 requests are sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +20,13 @@ use meridian_tests::{
 };
 use serde_json::Value;
 
-/// Both sides of the cut write the same keys in `FOUGHT_FOR`. Other clients use `BESIDE` all the time, also during the
-/// heal.
+/// The bucket in which both sides of the cut write the same keys. Other clients use the bucket `BESIDE` throughout the
+/// test, including while the cut heals.
 const FOUGHT_FOR: &str = "fought-for";
 const BESIDE: &str = "beside";
 const PLAN: TrafficPlan = TrafficPlan { bucket: BESIDE, clients_per_datacenter: 1, pause: Duration::from_millis(25) };
 
-/// Maximum number of conflicts in one response of the command; the next request continues from there.
+/// Maximum number of conflicts that one call of `replication conflicts` lists. The test fetches the rest page by page.
 const CONFLICTS_AT_ONCE: &str = "700";
 
 struct Form {
@@ -150,8 +151,9 @@ async fn check_winners(cluster: &Cluster, rivalry: &Rivalry) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a datacenter lists exactly the conflicts that any datacenter detected. Compares the key, the kind, the
-/// ETag and both stamps of each.
+/// Checks that the datacenter `via` lists exactly `losses`, the conflicts that were detected in any datacenter. For
+/// each conflict, compares the key, whether a write or a delete lost, the lost ETag, and the stamps of the loser and
+/// the winner.
 async fn check_conflicts(cluster: &Cluster, via: &str, losses: &[Loss]) -> Result<()> {
     let mut listed = Vec::new();
     let mut after: Option<String> = None;

@@ -1,6 +1,6 @@
 //! All disks of a datacenter are lost, and it is started again with empty disks. It recovers the data that the other
 //! datacenters have, without any further command. Meanwhile every status screen shows what has happened and what is at
-//! risk (`one-founding-again`, `lost-disks-hold-nothing`).
+//! risk (rules `one-founding-again`, `lost-disks-hold-nothing`).
 //!
 //! Uses real processes. In the first test, dc-c is down at the start, so that the rebuild has to wait for it. Otherwise
 //! the rebuild could end before the test sees it in the status.
@@ -18,8 +18,8 @@ const VERSIONED: &str = "documents";
 const OBJECTS: usize = 60;
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(300);
-/// Longer than a new datacenter waits for the others before it starts alone. A datacenter that lost its disks must
-/// still be waiting after this time.
+/// A new datacenter waits briefly for the others, and then starts alone. This duration is longer than that wait. A
+/// datacenter that lost its disks must not start alone, so it must still be waiting after this time.
 const ALONE: Duration = Duration::from_secs(12);
 const LOST: &str = "lost all of its disks";
 
@@ -65,7 +65,7 @@ fn lose_disk(cluster: &mut Cluster, node: &str) -> Result<()> {
     Ok(std::fs::remove_dir_all(cluster.node_directory(node).join("data"))?)
 }
 
-/// Returns once the datacenter is rebuilt, bytes included, according to its own status.
+/// Waits until the status of `node` shows that its datacenter has recovered both its metadata and its object data.
 async fn rebuilt(cluster: &Cluster, node: &str) -> Result<()> {
     let mut last = Value::Null;
     let is_whole = async || {
@@ -135,7 +135,8 @@ async fn a_datacenter_gets_everything_back_after_its_only_disk_is_lost() -> Resu
     check_all(&a, "afterwards").await
 }
 
-/// The rebuild waits for dc-c. Both running datacenters must report this, and the data at risk.
+/// Checks that dc-a reports that its rebuild is waiting for dc-c. Also checks that dc-a and dc-b both report the lost
+/// disks and the data at risk.
 async fn check_risk(cluster: &Cluster) -> Result<()> {
     let mut text = String::new();
     let is_shown = async || {
@@ -163,7 +164,8 @@ async fn check_risk(cluster: &Cluster) -> Result<()> {
     let status = cluster.cli_at("dc-b", &["status"])?;
     let screen = String::from_utf8_lossy(&status.stdout);
     ensure!(!status.status.success() && screen.contains("DISKS LOST: dc-a"), "{screen}");
-    // Reads are served from other datacenters or refused. They never return 404.
+    // During the rebuild, a read of an existing object is served from another datacenter or refused. It must never
+    // return 404.
     let response = cluster.s3("dc-a").call(Method::GET, &format!("/{BUCKET}/by%20dc-a/001"), &[], "").await?;
     ensure!(matches!(response.status.as_u16(), 200 | 503), "{}: {}", response.status, response.text());
     Ok(())
@@ -201,7 +203,7 @@ async fn a_lost_datacenter_waits_for_another_and_needs_none_that_was_forgotten()
     Ok(())
 }
 
-/// dc-c is destroyed while dc-a is rebuilt. The rebuild waits for dc-c, and continues once dc-c is forgotten.
+/// dc-c is destroyed, and dc-a loses its disk. The rebuild waits for dc-c, and continues once dc-c is forgotten.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuild_goes_on_when_a_datacenter_that_it_waits_for_is_given_up() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;

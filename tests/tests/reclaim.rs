@@ -1,8 +1,9 @@
 //! The space of overwritten and deleted data is returned in every datacenter, including one that was cut off meanwhile.
 //! No live data is lost.
 //!
-//! `MERIDIAN_SPACE_MIB` sets how much is written (2048 for the full size). With `MERIDIAN_TEST_FULL=1`, the tests
-//! create and delete 500,000 keys, kill nodes 200 times, and measure latencies in five rounds with strict limits.
+//! `MERIDIAN_SPACE_MIB` sets how many MiB are written. A value of 2048 or more is called the full size below. With
+//! `MERIDIAN_TEST_FULL=1`, the tests create and delete 500,000 keys, kill nodes 200 times, and measure latencies in
+//! five rounds with strict limits.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -37,17 +38,19 @@ const DELETES_IN_REQUEST: usize = 500;
 /// Timeout until space is returned, on a busy machine. Before that, the deletes must reach every datacenter, and reads
 /// in progress must end.
 const RETURNED: Duration = Duration::from_secs(300);
-/// Timeout of a change that follows a heal.
+/// Timeout until the status reflects that a link was cut.
 const HEALED: Duration = Duration::from_secs(90);
-/// At the full size, space is returned within this time after every datacenter has the last delete.
+/// At the full size, the space must be returned within this time. The time starts when every datacenter has received
+/// the last delete.
 const RETURNED_AT_FULL_SIZE: Duration = Duration::from_secs(120);
-/// Noise in the fastest of several listings on a busy machine. A listing that had to skip 20,000 tombstones would take
-/// ten times as long.
+/// Tolerance for comparing the times of two listings on a busy machine. Each time is the fastest of several attempts. A
+/// listing that had to skip 20,000 tombstones would take ten times as long, so the test still detects it.
 const LIST_NOISE: Duration = Duration::from_millis(2);
-/// Allowance for the files of the metadata store, which a few deletes do not shrink. It does not apply at the full
-/// size.
+/// Disk space that the metadata store may still occupy at the end, because a few deletes do not shrink its files. This
+/// allowance does not apply at the full size.
 const METADATA_BYTES: u64 = 96 << 20;
-/// Allowance for each open volume, or mirror of one, because it may keep this much deleted data.
+/// Disk space that each open (not yet sealed) volume or its mirror may still occupy at the end. An open volume may keep
+/// this much deleted data.
 const OPEN_VOLUME_BYTES: u64 = 32 << 20;
 
 fn is_full() -> bool {
@@ -119,7 +122,7 @@ async fn delete_all(s3: &S3, objects: &[(String, usize)]) -> Result<()> {
     stream::iter(objects.chunks(DELETES_IN_REQUEST)).map(delete).buffer_unordered(2).try_collect().await
 }
 
-/// The objects under a prefix by key, read completely.
+/// Reads all objects under a prefix. Returns their bodies by key.
 async fn read_all(s3: &S3, prefix: &str) -> Result<BTreeMap<String, Bytes>> {
     let mut found = BTreeMap::new();
     for (key, _) in s3.list(BUCKET, prefix).await? {
@@ -252,8 +255,8 @@ async fn listings_stay_fast_behind_many_deletes_and_logs_are_trimmed() -> Result
     let s3 = cluster.s3("dc-a");
     s3.create_bucket(BUCKET).await?;
     cluster.wait_replicated("dc-b", &[])?;
-    // Wait until reclaim has run once. Only after that are tombstones stored apart from live rows, where listings do
-    // not scan them.
+    // Wait until reclaim has run once. From then on, tombstones are stored in a separate key range, which listings do
+    // not scan.
     tokio::time::sleep(Duration::from_secs(10)).await;
     cluster.stop("dc-b")?;
     s3.put(BUCKET, "queue/zz-last", "x").await?;
@@ -350,8 +353,9 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
         let s3 = cluster.s3(ALL[worker as usize % ALL.len()]);
         workers.spawn(churn(s3, worker, random.split(), Arc::clone(&stop)));
     }
-    // A node starts to reclaim only a minute after its start. So each round spares one node until its last kill. That
-    // node keeps reclaiming, and the other nodes apply its deletes between their restarts.
+    // A node does not reclaim during the first minute after its start. So in each round, one node (`last`) keeps
+    // running and is killed only at the end. That node keeps reclaiming, and the other nodes apply its deletes between
+    // their restarts.
     let rounds = if is_full() { 4 } else { 1 };
     let reclaimed =
         async |cluster: &Cluster, node| metric(cluster, node, "meridian_reclaimed_total").await.unwrap_or(0.0);
@@ -469,8 +473,9 @@ async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()
     linked.heal();
     cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
     a.delete(BUCKET, "deleted").await?;
-    // Three rows are reclaimed: the draft, and both writes of the deleted key. The last of them was superseded after
-    // the losing report, so reclaim has then passed that report too.
+    // Three rows are reclaimed: the draft, and both writes of the deleted key. Reclaim processes rows in the order in
+    // which they were superseded. The losing write of `report` comes before the last of the three, so reclaim has by
+    // then decided whether to keep it.
     let is_done = async || metric(cluster, "dc-c", "meridian_reclaimed_total").await.is_ok_and(|rows| rows >= 3.0);
     wait_until("reclaim in the datacenter that has the lost bytes", RETURNED, is_done).await?;
     all_reclaimed(cluster).await?;

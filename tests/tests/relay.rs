@@ -1,9 +1,10 @@
 //! Two datacenters can't reach each other, and the third reaches both. It relays their logs and bytes, so that neither
 //! falls behind. Afterwards they use the direct link again.
 //!
-//! Real processes; traffic between datacenters passes through proxies. The test reads from the status how far the
-//! destination is behind the relay, and prints the median. The default limit is loose enough for a busy machine.
-//! `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a median of one second.
+//! The tests use real processes, and traffic between datacenters passes through proxies. The first test repeatedly
+//! reads from the status how far the destination is behind the relay, and prints the median. The default limit for this
+//! median is loose enough for a busy machine. `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a
+//! median of one second.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ const SAMPLES: usize = 15;
 /// Limit for the median time until the destination has what the relay has. The goal on an idle machine is one second,
 /// but other tests may keep this machine busy.
 const BEHIND_MAX: Duration = Duration::from_secs(20);
-/// How long the link is cut, and the goal for the median, with `MERIDIAN_TEST_FULL=1`.
+/// The values for `MERIDIAN_TEST_FULL=1`: how long the link is cut, and the limit that replaces `BEHIND_MAX`.
 const FULL: (Duration, Duration) = (Duration::from_secs(300), Duration::from_secs(1));
 
 /// The datacenter that relays, according to the status.
@@ -40,7 +41,7 @@ async fn watermarks(cluster: &Cluster, to: &str) -> Result<(u64, u64)> {
     Ok((lag.meta, lag.data))
 }
 
-/// How long it takes until dc-c has all entries and bytes of dc-a that dc-b has now.
+/// Measures how long dc-c needs to reach the current position of dc-b in the log entries and object data from dc-a.
 async fn behind(cluster: &Cluster) -> Result<Duration> {
     let (meta, data) = watermarks(cluster, "dc-b").await?;
     let began = Instant::now();

@@ -114,7 +114,7 @@ async fn remotely_acknowledged_writes_survive_the_loss_of_their_datacenter() -> 
 async fn writes_without_remote_acknowledgement_are_kept_and_reported() -> Result<()> {
     let linked = start(4_000).await?;
     let a = linked.cluster.s3("dc-a");
-    // The first bucket keeps one remote copy, in one datacenter; the second one keeps none.
+    // The first bucket keeps a copy in one other datacenter. The second bucket keeps no remote copy.
     for (bucket, code) in [("one-copy", "100"), ("no-copy", "000")] {
         a.call(Method::PUT, &format!("/{bucket}"), &[("x-meridian-replication", code)], "").await?.ok()?;
     }
@@ -134,7 +134,8 @@ async fn writes_without_remote_acknowledgement_are_kept_and_reported() -> Result
     ensure!(refused.header("retry-after").is_some() && refused.header("etag").is_some(), "{:?}", refused.headers);
     let token = refused.header("x-meridian-token").context("a token to wait with")?.to_owned();
     ensure!(a.get(BUCKET, "cut").await?.as_deref() == Some(&b"stands"[..]), "the write was not kept");
-    // A delete waits for as many datacenters as a write: only one, if the bucket's code has one remote copy.
+    // A delete waits for as many datacenters as a write does. If the bucket's replica code has one remote copy, one
+    // confirmation is enough.
     ensure!(remote(&a, Method::DELETE, &path, &[], "").await?.status == StatusCode::SERVICE_UNAVAILABLE);
     ensure!(a.get(BUCKET, "cut").await?.is_none(), "the delete was not kept");
     remote(&a, Method::DELETE, "/one-copy/k", &[], "").await?.ok()?;
@@ -149,7 +150,8 @@ async fn writes_without_remote_acknowledgement_are_kept_and_reported() -> Result
     );
     ensure!(a.get(BUCKET, "file").await?.as_deref() == Some(&b"by REST"[..]));
 
-    // An impossible acknowledgement is refused before the body is received.
+    // A request is refused before its body is received if the header has an unknown value, or if it requires a remote
+    // copy that the bucket does not keep.
     for (path, value) in [("/no-copy/k", "remote"), ("/one-copy/k", "all")] {
         let refused = a.call(Method::PUT, path, &[("x-meridian-ack", value)], "x").await?;
         ensure!(refused.elements("Code") == ["InvalidArgument"], "{value}: {} {}", refused.status, refused.text());

@@ -1,6 +1,6 @@
 //! A rename moves no bytes, and leaves each object with exactly one name (rule `one-owner-after-a-move`). The old and
-//! the new name may be in the logs of different partitions. The rule must also hold if the renaming datacenter is lost
-//! when the other datacenter has received only one of these logs.
+//! the new name may be in the logs of different partitions. The datacenter that renames an object may be lost after it
+//! has replicated only one of these logs. The rule must hold then too.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -19,8 +19,8 @@ const BUCKET: &str = "renamed";
 /// Enough objects that some renames go from the first partition to the second, and some the other way.
 const OBJECTS: usize = 48;
 const SIZE: usize = 50_000;
-/// Number of filler log entries of 2 KB. The first partition needs several batches to replicate them, and the log of
-/// the second partition waits meanwhile.
+/// Number of 2 KB log entries that are written only to delay replication. The log of the first partition then needs
+/// several batches, and the log of the second partition is not replicated meanwhile.
 const BACKLOG: usize = 8_000;
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(250_000).expect("it is not 0");
 /// Timeout until reclaim is done, on a busy machine. Reclaim first waits until the deletes are in every datacenter and
@@ -35,7 +35,7 @@ fn body(number: usize) -> Bytes {
     describing_body("object", number as u64, SIZE)
 }
 
-/// Two datacenters that have all objects under their old names, and are cut off from each other.
+/// Starts two datacenters, stores all objects under their old names in both, and then cuts the links between them.
 async fn start() -> Result<LinkedCluster> {
     let linked = LinkedCluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
     let s3 = linked.cluster.s3("dc-a");
@@ -107,7 +107,7 @@ async fn lose_half_of_each_rename(linked: &mut LinkedCluster) -> Result<Vec<usiz
     Ok(doubled)
 }
 
-/// Returns when a datacenter has reclaimed everything that was deleted before.
+/// Waits until a datacenter has reclaimed everything that was deleted before this call.
 async fn await_reclaim(cluster: &Cluster, datacenter: &str) -> Result<()> {
     let s3 = cluster.s3(datacenter);
     // Each partition reclaims its rows in order. Add some deleted rows to every partition: once these are reclaimed,
@@ -127,7 +127,7 @@ async fn await_reclaim(cluster: &Cluster, datacenter: &str) -> Result<()> {
     Ok(())
 }
 
-/// The sum of a field over the copies of all volumes in a datacenter.
+/// Adds up a byte count, such as `length` or `live_bytes`, over all volume copies that `datacenter` stores.
 fn bytes_in(cluster: &Cluster, datacenter: &str, field: &str) -> Result<u64> {
     let volumes = volumes(cluster, datacenter)?;
     let copies = volumes.iter().filter_map(|volume| volume["copies"].as_array()).flatten();

@@ -130,8 +130,8 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     .await
 }
 
-/// Loses the only replica of an open volume. The data watermark, and so every remote acknowledgement, waits for that
-/// volume until the node is removed as lost.
+/// Loses the only replica of an open volume. That volume then stops the data watermark (the time up to which dc-b has
+/// all bytes of dc-a). So no write with `x-meridian-ack: remote` is acknowledged until the node is removed as lost.
 async fn a_loss(cluster: &mut Cluster) -> Result<()> {
     let volumes = json(cluster, "dc-a-1", &["volume", "list"])?;
     let open = volumes.as_array().into_iter().flatten().filter(|volume| volume["state"] == "open");

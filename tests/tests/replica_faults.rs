@@ -1,6 +1,6 @@
-//! Faults of replicated volumes (kills, freezes, partitions, failing disks), with real processes under load. After each
-//! fault nothing acknowledged is lost, the history of every key is linearizable, and all replicas of all volumes have
-//! the same bytes.
+//! Tests replicated volumes under faults (kills, freezes, network partitions, failing disks), with real processes under
+//! load. After each fault nothing acknowledged is lost, the history of every key is linearizable, and all replicas of
+//! all volumes have the same bytes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use serde_json::Value;
 const BUCKET: &str = "copied";
 const CLIENTS: u64 = 4;
 const NODES: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
-/// Timeout until the other nodes detect a failed node and seal its volumes.
+/// How long the other nodes may take to detect a failed node and seal its volumes.
 const MISSED: Duration = Duration::from_secs(60);
 /// How long an empty volume on a dead node may delay replication to other datacenters. It covers failure detection by
 /// gossip, with a generous margin for a busy machine.
@@ -36,7 +36,7 @@ impl Scene {
         Self::start_wrapped(test, None).await
     }
 
-    /// Starts the scene with a node that runs under a wrapper.
+    /// Starts the scene. `wrapper` names a node, and a command prefix with which that node is started.
     async fn start_wrapped(test: &str, wrapper: Option<(String, Vec<String>)>) -> Result<Self> {
         let options = ClusterOptions {
             datacenters: 1,
@@ -65,7 +65,8 @@ impl Scene {
         NODES[self.random.below(NODES.len() as u64) as usize]
     }
 
-    /// Ends the load and checks everything.
+    /// Stops the load. Then checks that the replicas are equal, that every node returns the acknowledged writes, and
+    /// that the history of every key is linearizable.
     async fn judge(&mut self, load: Load, fault: &str) -> Result<()> {
         self.clients = load.finish().await.with_context(|| fault.to_owned())?;
         self.cluster.wait_ready().await?;
@@ -116,8 +117,8 @@ async fn node_killed_during_a_seal() -> Result<()> {
     let mut scene = Scene::start("killed-mid-seal").await?;
     let sealer = NODES[1];
     let held = scene.cluster.node_directory(sealer).join("held");
-    // Restart the node with a stop point in its next seal. It pauses after it has fenced the replicas, and before it
-    // commits the seal in the volume registry.
+    // Restart the node with a stop point in its next seal. It pauses after it has fenced the replicas (made them refuse
+    // further appends), and before it commits the seal in the volume registry.
     scene.cluster.kill(sealer)?;
     let words = ["env".to_owned(), format!("MERIDIAN_STOP_AT=seal-decided={}", held.display())];
     scene.cluster.set_wrapper(Some((sealer.to_owned(), words.to_vec())));
@@ -150,8 +151,8 @@ async fn node_killed_during_a_seal() -> Result<()> {
     scene.judge(load, "killed mid-seal").await
 }
 
-/// Three nodes in each datacenter, with the bucket; volumes have two copies in their datacenter and a mirror in the
-/// other.
+/// Starts two datacenters of three nodes each, and creates the bucket. Each volume has two copies in its own datacenter
+/// and a mirror in the other one.
 async fn two_datacenters() -> Result<Cluster> {
     let options = ClusterOptions {
         datacenters: 2,
@@ -166,8 +167,8 @@ async fn two_datacenters() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Kills a node after its new volume is registered: once before the file exists, and once before the volume accepts
-/// appends. The volume must be abandoned, so that replication to dc-b completes while the node is still down.
+/// Kills a node after its new volume is registered: once before the volume's file exists, and once before the volume
+/// accepts appends. The volume must be abandoned, so that replication to dc-b completes while the node is still down.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_killed_between_volume_registration_and_first_append() -> Result<()> {
     let mut cluster = two_datacenters().await?;
@@ -180,7 +181,8 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
             let all = volumes(cluster, NODES[0])?.into_iter();
             Ok(all.filter(|volume| volume["copies"][0]["node"] == victim).collect())
         };
-        // Wait until all volumes of the node are sealed. It then creates a new one as soon as it has restarted.
+        // Wait until all volumes of the node are sealed. The node then creates a new volume as soon as it has
+        // restarted.
         wait_until("its volumes being sealed without it", MISSED, async || {
             led(&cluster).is_ok_and(|led| led.iter().all(|volume| volume["state"] == "sealed"))
         })
@@ -242,8 +244,8 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--from", "dc-a", "--timeout", "1s"];
     let named = format!("the mirrors of node {holder}");
     let mut said = String::new();
-    // The error names the frozen node only after that node's partitions have new leaders. It stops doing so a minute
-    // later, when other nodes take over the mirrors.
+    // The error names the frozen node only after that node's partitions have new leaders. A minute later other nodes
+    // take over the mirrors, and the error no longer names it.
     let waited = wait_until("the node being named", Duration::from_secs(40), async || {
         said = cluster
             .cli_at(via, &words)
@@ -257,7 +259,8 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
 
 /// The primary is killed with an unacknowledged needle (blob) on its disk, and the volume is still open when the node
 /// is back. The node must decide whether the needle is committed, even if no further write arrives. Until then the
-/// volume closes no timestamp, which blocks the watermark (rule `closed-before-watermark`).
+/// volume's closed timestamp does not advance, so replication can't be reported as complete (rule
+/// `closed-before-watermark`).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_killed_during_an_append_does_not_block_replication() -> Result<()> {
     let mut cluster = two_datacenters().await?;
@@ -320,8 +323,8 @@ async fn primary_frozen_and_resumed() -> Result<()> {
     scene.judge(load, "cut-off primary").await
 }
 
-/// Unlike a frozen primary, this primary still receives requests. It must acknowledge nothing, and return no outdated
-/// data.
+/// The primary is disconnected from the other nodes. Unlike a frozen primary, it still receives requests from clients.
+/// It must acknowledge nothing, and return no outdated data.
 #[tokio::test(flavor = "multi_thread")]
 async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()> {
     if !in_own_network()? {
@@ -358,8 +361,8 @@ async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()>
     scene.judge(load, "partitioned primary").await
 }
 
-/// Clients do not write to a volume while one of its nodes is missing, so no append fails and triggers a seal. If the
-/// node stays down, the volume must still be sealed, shown to the operator, and copied to another node.
+/// No writes are sent to a volume while one of its nodes is down. So there is no failed append that would trigger a
+/// seal. If the node stays down, the volume must still be sealed, shown to the operator, and copied to another node.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_volume_whose_second_copy_is_gone_is_sealed_shown_and_copied() -> Result<()> {
     let options = ClusterOptions {
@@ -414,7 +417,7 @@ async fn an_open_volume_whose_second_copy_is_gone_is_sealed_shown_and_copied() -
     .await?;
     replicas_become_equal(&cluster, &primary).await?;
 
-    // The node's old copies are obsolete. They are deleted, and nothing else is.
+    // Restart the killed node. It must delete its copies that were replaced, and keep all other files.
     cluster.spawn(&copy)?;
     cluster.wait_ready().await?;
     let directory = cluster.node_directory(&copy).join("data").join("volumes");

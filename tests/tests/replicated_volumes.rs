@@ -17,7 +17,7 @@ use serde_json::Value;
 
 /// Maximum interruption of writes after the loss of a node.
 const WRITES_GO_ON: Duration = Duration::from_secs(5);
-/// Timeout of gossip and of repeated writes, on a machine that is busy with other tests.
+/// How long gossip may take to converge, or a retried write to succeed, on a machine that is busy with other tests.
 const RECONCILED: Duration = Duration::from_secs(60);
 const CODES: [&str; 6] = ["000", "001", "010", "100", "110", "200"];
 const BUCKET: &str = "replicated";
@@ -149,9 +149,9 @@ async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node() -> 
     cluster.wait_replicated("dc-b,dc-c", &["--from", "dc-a"])
 }
 
-/// Kills (-9) or freezes single nodes under load; everything acknowledged is preserved, the history of each key is
-/// linearizable, and all replicas of all volumes are equal. `MERIDIAN_FAULT_ROUNDS` sets the number of faults; 5 by
-/// default.
+/// Kills (-9) or freezes one node at a time under load. Then checks that every acknowledged write is preserved, that
+/// the history of each key is linearizable, and that all replicas of all volumes are equal. `MERIDIAN_FAULT_ROUNDS`
+/// sets the number of faults; 5 by default.
 async fn single_node_faults(datacenters: u16, code: &'static str, name: &str) -> Result<()> {
     let rounds = std::env::var("MERIDIAN_FAULT_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(5);
     let random = Random::of_test(name);

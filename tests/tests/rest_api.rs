@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const METHODS: [Method; 6] = [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH];
 
-/// Fills each parameter of a path with a value that names nothing on the server.
+/// Replaces each parameter of a path with an example value. Most values name a resource that does not exist.
 fn example(path: &str) -> String {
     if path.starts_with("/{") {
         return path
@@ -50,7 +50,8 @@ async fn the_openapi_document_matches_the_server() -> Result<()> {
                 let response = rest.call(method.clone(), &example, &[], Bytes::new()).await?;
                 let status = response.status.as_u16();
                 match &expected {
-                    // Unauthenticated clients do not learn the methods of admin paths.
+                    // An unauthenticated client gets 403 instead of 405, so it can't find out which methods an admin
+                    // path supports.
                     None if status == 403 && who == "anybody" && path.starts_with("/admin/") => {}
                     None => ensure!(status == 405, "{what} by {who} is not documented and responds {status}"),
                     Some(expected) => {

@@ -1,5 +1,5 @@
 //! End-to-end tests of the blob API, which addresses each blob by a file id (fid). They cover every form of a URL,
-//! stored attributes, conditions, invalid input, and access through other nodes and datacenters.
+//! stored attributes, conditional requests, invalid input, and access through other nodes and datacenters.
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ async fn blobs_are_written_read_and_deleted_by_every_url_form() -> Result<()> {
     assert_eq!((part.status.as_u16(), &part.body[..]), (206, &b"ell"[..]));
     assert_eq!(part.header("content-range"), Some("bytes 1-3/5"));
 
-    // With `dl`, a browser saves the blob, even if no name was stored.
+    // The parameter `dl` makes a browser download the blob as an attachment, even if no file name was stored.
     for (form, disposition) in [
         (format!("{path}?dl=true"), Some("attachment")),
         (format!("/{volume}/{rest_of}/a.txt?dl=1"), Some("attachment; filename=\"a.txt\"")),
@@ -104,7 +104,7 @@ async fn blobs_are_written_read_and_deleted_by_every_url_form() -> Result<()> {
         assert_eq!(a.get(&form).await?.header("content-disposition"), disposition, "{form}");
     }
 
-    // Repeating the same write succeeds; other bytes need another fid.
+    // Writing the same bytes again succeeds. Writing different bytes to the same fid is refused.
     put(&a, &path, &headers[..1], "hello").await?;
     let other = a.call(Method::PUT, &path, &[], "other").await?;
     assert_eq!(other.status, StatusCode::CONFLICT, "{}", other.text());
@@ -134,7 +134,7 @@ async fn blobs_support_forms_fid_ranges_large_bodies_and_expiry() -> Result<()> 
     }
     assert_eq!(status(&a, Method::PUT, &format!("/{first}_4"), &[]).await?, 404);
 
-    // A form keeps the name and the type of its file.
+    // An upload through a multipart form stores the file's name and content type.
     let path = assign(&a, "").await?;
     let form = "--X\r\ncontent-disposition: form-data; name=\"note\"\r\n\r\nno file\r\n--X\r\n\
                 content-disposition: form-data; name=\"file\"; filename=\"a cat.png\"\r\n\
@@ -304,7 +304,7 @@ async fn blobs_and_their_deletes_reach_every_node_and_datacenter() -> Result<()>
             wait_until("the delete at the mirror", CROSSES, gone).await?;
         }
     }
-    // A request for the other node of a rack is redirected, and clients follow.
+    // An assign request that names another node in `dataNode` is redirected to that node.
     let name = cluster.nodes()[1].clone();
     let path = format!("/dir/assign?dataNode={name}&count=2");
     wait_until("gossip of the other node", CROSSES, async || {
@@ -373,7 +373,7 @@ async fn blob_writes_need_a_token_or_a_signature_except_in_dev_mode() -> Result<
     Ok(())
 }
 
-/// A png of a single colour, with stored blocks and no compression.
+/// An uncompressed greyscale PNG with a horizontal gradient.
 fn png(width: u32, height: u32) -> Vec<u8> {
     let crc = |bytes: &[u8]| {
         let step = |crc: u32, byte: &u8| {

@@ -1,4 +1,4 @@
-//! The file API through real sockets, compared with S3: both access the same objects.
+//! Tests the file API through real sockets, and checks that it accesses the same objects as the S3 API.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, HttpResponse, Rest, Shape, wait_until};
 use serde_json::{Value, json};
 
-/// Timeout of the effects of an expired time to live.
+/// How long to wait for a file with a time to live to be accepted, to expire, or to be deleted.
 const EXPIRED: Duration = Duration::from_secs(60);
 
 async fn start() -> Result<(Cluster, Rest)> {
@@ -63,7 +63,7 @@ async fn files_and_s3_objects_are_the_same() -> Result<()> {
     let head = call(&rest, Method::HEAD, path, &[], "").await?;
     assert_eq!((head.status.as_u16(), head.header("content-length")), (200, Some("5")));
 
-    // Conditions of writes are atomic, as in S3.
+    // Conditional writes are atomic, as in S3.
     assert_eq!(call(&rest, Method::PUT, path, &[("if-none-match", "*")], "x").await?.status.as_u16(), 412);
     assert_eq!(call(&rest, Method::PUT, path, &[("if-match", "\"0\"")], "x").await?.status.as_u16(), 412);
     call(&rest, Method::PUT, path, &[("if-match", &etag)], "changed").await?.ok()?;
@@ -120,7 +120,8 @@ async fn directories_are_listed_paged_moved_copied_and_deleted() -> Result<()> {
     let texts = names(&rest, "/buckets/docs/dir/?namePattern=*.txt&limit=2").await?;
     assert_eq!(texts, ["/buckets/docs/dir/a.txt", "/buckets/docs/dir/c.txt"]);
 
-    // A form sent to a directory creates a file with its name; an empty PUT creates the directory itself.
+    // A form that is sent to a directory creates a file there, under the file name in the form. An empty PUT creates
+    // the directory itself.
     let (access_key, secret_key) = cluster.keys();
     let sent = std::process::Command::new("curl")
         .args(["-fsS", "--aws-sigv4", "aws:amz:dc-a:meridian", "-u", &format!("{access_key}:{secret_key}")])

@@ -155,7 +155,7 @@ fn is_full() -> bool {
 }
 
 /// Freezes the surviving node while the other two continue to write, and then kills those two. Their last writes
-/// therefore survive only in dc-b.
+/// therefore survive only if they were replicated to dc-b.
 async fn lose_two_nodes(cluster: &mut Cluster, writes: usize) -> Result<Written> {
     let load = Load::start(cluster, &["dc-a-1", LOST[0], LOST[1]], "early");
     load.reach(writes).await?;
@@ -201,7 +201,8 @@ async fn restart_from_the_last(cluster: &mut Cluster) -> Result<Value> {
     Ok(report)
 }
 
-/// Checks that every write that the report guarantees still exists, and that new writes reach the other datacenters.
+/// The report of `restart-groups` states up to which time the data is complete. Checks that every earlier write still
+/// exists, and that new writes reach the other datacenters.
 async fn check_what_is_left(cluster: &Cluster, written: &Written, report: &Value) -> Result<()> {
     let bytes_until = report["bytes_until_ms"].as_u64().unwrap_or(u64::MAX);
     let partitions = report["partitions"].as_array().context("partitions")?;
@@ -230,7 +231,8 @@ async fn check_what_is_left(cluster: &Cluster, written: &Written, report: &Value
     wait_until("a write of the other datacenter", SETTLED, has_arrived).await
 }
 
-/// Both lost nodes return with their old disks. Together they would be a majority of the old datacenter.
+/// Both lost nodes return with their old disks. Together they would be a majority of the old raft groups, so both must
+/// be refused.
 async fn lost_nodes_do_no_harm(cluster: &mut Cluster) -> Result<()> {
     for node in LOST {
         std::fs::rename(lost_disk(cluster, node), cluster.node_directory(node))?;

@@ -2,7 +2,7 @@
 //! continue with a new incarnation of its replication log and with new volumes. The other datacenters must lose
 //! nothing, and their read positions in its log (cursors) must not skip its later writes.
 //!
-//! Real processes. Each step waits for the effects of its actions, with a timeout.
+//! The tests use real processes. Each step waits for the effects of its actions, with a timeout.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,8 @@ use meridian_tests::{
 use meridian_types::{BucketId, PartitionId, partition_of};
 
 const BUCKET: &str = "lives";
-/// Writes after the restore. They outnumber the lost writes, so that the log grows past the others' cursors.
+/// The number of writes after the restore. It exceeds the number of lost writes, so that the log grows past the cursors
+/// of the other datacenters.
 const WRITES_SINCE: usize = 40;
 const FORGOTTEN: usize = 10;
 /// Too large to be stored inline in a log entry, so the object's bytes go to a volume.
@@ -32,7 +33,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the disk by its copy in `saved`.
+/// Replaces the data directory with its copy in `saved`.
 fn restore(saved: &Path, data: &Path) -> Result<()> {
     std::fs::remove_dir_all(data)?;
     copy(saved, data)
@@ -101,8 +102,8 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
         let shown = async || is_held(&cluster, via).await;
         wait_until(&format!("status of {via} showing the streams of dc-a as held"), NOTICE_DEADLINE, shown).await?;
     }
-    // The log of dc-a has now grown past the cursors of the others. Replication from it must still be held (stopped),
-    // because the entries at those positions belong to another history.
+    // The log of dc-a has now grown past the cursors of the other datacenters. Replication from dc-a must still be held
+    // (stopped), because the entries at those positions belong to another history.
     for datacenter in ["dc-b", "dc-c"] {
         let s3 = cluster.s3(datacenter);
         for number in 0..FORGOTTEN {
@@ -125,7 +126,7 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
     Ok(())
 }
 
-/// A key of `BUCKET` in that partition.
+/// Returns a key of `BUCKET` that starts with `named` and belongs to `partition`.
 fn key_in(partition: u16, partitions: u16, named: &str) -> Result<String> {
     let bucket = BucketId::derive(&BUCKET.parse()?, 0);
     for number in 0..u16::MAX {
@@ -145,7 +146,8 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     let a = cluster.s3("dc-a");
     let data = cluster.node_directory("dc-a").join("data");
     let saved = cluster.directory().join("saved");
-    // Bodies of the same length, so that the needles of both histories have the same offsets in a volume.
+    // All bodies have the same length. The needles (blobs) written after the restore then get the same offsets in a
+    // volume as the needles that were lost.
     let body = |of: &str| of.repeat(BLOB_SIZE_BYTES);
     let forgotten = key_in(0, partitions, "forgotten")?;
     let alone = [key_in(0, partitions, "alone")?, key_in(1, partitions, "alone")?];
@@ -154,8 +156,8 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     cluster.stop("dc-a")?;
     copy(&data, &saved)?;
-    // The copy is only one start old. A start from the copy gets the same boot counter as the start below, so the
-    // counter does not reveal the rollback.
+    // The node starts only once between the copy and the restore. So the start from the restored copy gets the same
+    // boot counter as the start below, so the counter does not reveal the rollback.
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     a.put(BUCKET, &forgotten, body("f")).await?;
@@ -185,8 +187,8 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     cluster.wait_ready().await?;
     a.put(BUCKET, "renewed", "x").await?;
     let b = cluster.s3("dc-b");
-    // Partition 1 lost nothing, so its log continues from dc-b's cursor. Its new needles are at offsets where dc-b's
-    // mirror has needles of the lost history.
+    // Partition 1 lost nothing, so its log continues from dc-b's cursor. But its new needle has the same offset as a
+    // lost needle that dc-b's mirror still contains. dc-b must return the new bytes.
     let crossed = async || b.get(BUCKET, &alone[1]).await.is_ok_and(|found| found == Some(body("1").into()));
     wait_until("replication of the intact partition", CONVERGE_DEADLINE, crossed).await?;
     let is_held = async || {

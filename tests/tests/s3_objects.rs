@@ -1,4 +1,5 @@
-//! Versions, tags, locks, checksums and conditions, as clients see them through the socket, and their replication.
+//! Tests S3 versions, tags, object locks, checksums and conditional requests through real sockets. Also tests that
+//! versions, tags and locks are replicated.
 
 use std::time::Duration;
 
@@ -142,7 +143,7 @@ async fn checksums_of_parts_and_objects_are_stored_and_verified() -> Result<()> 
     let mode = [("x-amz-checksum-mode", "ENABLED")];
     let head = a.call(Method::HEAD, &path, &mode, Bytes::new()).await?.ok()?;
     assert_eq!(head.header("x-amz-checksum-crc32"), Some(checksum.as_str()));
-    // The same bytes without parts have the same checksum as the client would compute.
+    // Upload the same bytes in a single PUT, with the checksum of the multipart object. The server must accept it.
     let whole = vec![b'1'; PART_SIZE + 9];
     let put = [("x-amz-checksum-crc32", checksum.as_str())];
     a.call(Method::PUT, &object_path("sums", "whole"), &put, whole).await?.ok()?;
@@ -185,7 +186,7 @@ async fn conditions_are_enforced_for_writes_deletes_and_copies() -> Result<()> {
     Ok(())
 }
 
-/// The status, the headers except those that are unique to a request, and the bytes.
+/// The status, headers and body of a response. Headers that differ for every request are left out.
 fn comparable(response: HttpResponse) -> (StatusCode, Vec<(String, String)>, Bytes) {
     let of_request = ["date", "x-amz-request-id", "x-amz-id-2"];
     let mut headers: Vec<(String, String)> = response
@@ -249,7 +250,7 @@ async fn the_get_fast_path_returns_the_same_responses_as_the_general_one() -> Re
             ]
             .map(|response| {
                 let mut all = comparable(response);
-                // Ignore the token, because it contains the timestamp of each write.
+                // Ignore the session token, because it contains the timestamp of each write.
                 all.1.retain(|(name, _)| name != "x-meridian-token");
                 all
             });

@@ -120,7 +120,7 @@ fn states(listing: &Value, kind: &str) -> Vec<String> {
     versions.filter_map(|version| Some(version["state"].as_str()?.to_owned())).collect()
 }
 
-/// Whether every node responds, has all versions, and uses the last ones.
+/// Whether every node responds, has all versions of all secrets, and uses the newest version of each.
 fn is_complete(listing: &Value) -> bool {
     let versions = listing["versions"].as_array().into_iter().flatten();
     let is_empty = |value: &Value| value.as_array().is_some_and(Vec::is_empty);
@@ -275,7 +275,8 @@ async fn a_datacenter_that_was_away_reads_what_was_sealed_meanwhile() -> Result<
     Ok(())
 }
 
-/// The oldest cluster key is retired when no user and no object needs it. Blob ids that were made under it stay valid.
+/// The oldest cluster key is retired when no user and no object needs it. Blob ids that were issued while it was in use
+/// stay valid.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_key_is_retired_when_nothing_is_sealed_under_it() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, partitions: 2, ..ClusterOptions::new(Shape::Nodes) };

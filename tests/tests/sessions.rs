@@ -1,6 +1,6 @@
 //! A client session moves between datacenters and never reads older data than before (rule `session-waits-for-token`).
-//! For this, the client sends the `x-meridian-token` of each response as `x-meridian-after` in its next request. Uses
-//! real processes.
+//! For this, the client sends the `x-meridian-token` of each response as `x-meridian-after` in its next request. The
+//! tests use real processes.
 
 use std::time::{Duration, Instant};
 
@@ -92,7 +92,7 @@ async fn session_reads_that_can_not_be_satisfied_fail_with_the_reason() -> Resul
     ensure!(began.elapsed() >= Duration::from_millis(700), "it did not wait: {:?}", began.elapsed());
     ensure!(refused.status == StatusCode::SERVICE_UNAVAILABLE, "{} {}", refused.status, refused.text());
     ensure!(refused.header("retry-after").is_some() && refused.text().contains("dc-a"), "{}", refused.text());
-    // A session that has seen nothing of dc-a does not wait for it, and neither does a request without a token.
+    // A request does not wait for dc-a if its token covers no write of dc-a, or if it has no token.
     for free in [local.as_str(), ""] {
         ensure!(call(&b, Method::GET, &path, free, "").await?.ok()?.text() == "of dc-b");
     }
@@ -115,7 +115,7 @@ async fn session_reads_that_can_not_be_satisfied_fail_with_the_reason() -> Resul
     call(&b, Method::GET, &path, &after, "").await?.ok().map(drop)
 }
 
-/// dc-b can't fetch any log, but can reach the gateway of dc-a.
+/// dc-b can't fetch any replication log, but can reach the gateway of dc-a. So it must forward session reads to dc-a.
 #[tokio::test(flavor = "multi_thread")]
 async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()> {
     let linked = LinkedCluster::start_prepared(ClusterOptions::new(Shape::Nodes), |cluster| {
@@ -127,7 +127,8 @@ async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()
     replicate(&linked.cluster, "dc-a", &ALL, &ALL).await?;
     let path = object_path(BUCKET, "far");
     // Each node has two proxied ports. The first carries logs; the second carries object data and forwarded requests.
-    // Cut only the first. Cut it towards dc-c too, because dc-c would relay the log.
+    // Disconnect dc-b only from the first port. Do this for dc-c as well as dc-a, because dc-c would relay the log of
+    // dc-a.
     let logs = || linked.request_links("dc-b", "dc-a").take(1).chain(linked.request_links("dc-b", "dc-c").take(1));
     sever(logs());
     let body: Vec<u8> = (0..12_000_000u32).map(|at| (at ^ (at >> 9)) as u8).collect();

@@ -11,15 +11,15 @@ use serde_json::Value;
 
 /// Maximum interruption of writes after the loss of a node, on a machine that is busy with other tests.
 const WRITES_GO_ON: Duration = Duration::from_secs(5);
-/// Timeout until gossip and listings are correct again.
+/// How long gossip and listings may take to become correct again.
 const SETTLED: Duration = Duration::from_secs(30);
-/// Timeout of the start and the shutdown of a node on a busy machine.
+/// How long a node may take to start or to shut down on a busy machine.
 const STOPPED: Duration = Duration::from_secs(60);
 const NODES: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
 const BUCKET: &str = "photos";
 
 fn options() -> ClusterOptions {
-    // Keep only one copy of the bytes. After a node fails, writes then wait only for raft elections, not for volume
+    // Keep only one copy of the bytes, so that after a node failure writes wait only for raft elections, not for volume
     // replicas.
     ClusterOptions { datacenters: 1, nodes: 3, partitions: 4, code: Some("000"), ..ClusterOptions::new(Shape::Nodes) }
 }
@@ -32,7 +32,7 @@ fn key(index: usize) -> String {
     format!("folder-{}/object-{index:04}", index % 3)
 }
 
-/// Writes `range`, alternating between the given nodes.
+/// Writes the objects of `range`, alternating between the given nodes.
 async fn write(cluster: &Cluster, nodes: &[&str], range: std::ops::Range<usize>) -> Result<()> {
     let clients: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
     for index in range {
@@ -68,7 +68,7 @@ fn leaders(status: &Value) -> Vec<u64> {
 /// Writes twelve new keys through `node`, with retries, and returns how long that took.
 async fn first_write(cluster: &Cluster, node: &str, from: usize) -> Result<Duration> {
     let (started, client) = (Instant::now(), cluster.s3(node));
-    // At least one key in each partition, because all of them must accept writes again.
+    // Twelve keys are enough to reach every partition. All partitions must accept writes again.
     for index in from..from + 12 {
         let written = wait_until("a write", WRITES_GO_ON * 4, async || {
             client.put(BUCKET, &key(index), body(index)).await.is_ok()
@@ -164,8 +164,8 @@ async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> 
 }
 
 /// One node is down while the other two accept writes. Those two then lose power, and one of them also loses its disk.
-/// The node with the new disk has forgotten what it had confirmed. It must not form a majority with the node that was
-/// down.
+/// The node with the new disk has forgotten the raft entries that it had acknowledged. It must not form a majority with
+/// the node that was down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Result<()> {
     const ROUNDS: usize = 24;
@@ -187,7 +187,7 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
     let log_has = |cluster: &Cluster, text: &str, count: usize| cluster.log(replaced).matches(text).count() >= count;
     wait_until("the replaced disk waiting", STOPPED, async || log_has(&cluster, "have confirmed its boot", 1)).await?;
     cluster.spawn(behind)?;
-    // The node exits by itself, however often it is started.
+    // The node with the new disk must be refused, and exit, every time it is started.
     for start in 1..=3 {
         let is_refused = async || log_has(&cluster, "its disk was replaced", start);
         wait_until("the replaced disk being refused", STOPPED, is_refused).await?;
@@ -232,8 +232,8 @@ async fn a_frozen_node_blocks_requests_only_briefly() -> Result<()> {
     let cluster = Cluster::start(options()).await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     write(&cluster, &NODES[1..], 0..10).await?;
-    // The node leads a third of the partitions. The others must detect that it is silent although its ports accept
-    // connections.
+    // The node leads a third of the partitions. The other nodes must detect that it does not respond, although its
+    // ports still accept connections.
     cluster.freeze(NODES[0])?;
     let waited = first_write(&cluster, NODES[1], 10).await?;
     read(&cluster, NODES[2], 0..22).await?;
@@ -317,7 +317,7 @@ async fn three_datacenters_of_three_nodes_replicate_to_each_other() -> Result<()
     let waited = wait_until("whole mirrors of all volumes", SETTLED, is_mirrored).await;
     waited.with_context(|| format!("{last:#}"))?;
 
-    // The bytes are in the destination: they can be read there while the whole source is down.
+    // Kill all nodes of dc-a, to check that dc-b and dc-c store the bytes themselves.
     for node in NODES {
         cluster.kill(node)?;
     }
@@ -328,7 +328,7 @@ async fn three_datacenters_of_three_nodes_replicate_to_each_other() -> Result<()
         cluster.spawn(node)?;
     }
     cluster.wait_ready().await?;
-    // The loss of a node in a destination delays neither its writes nor metadata replication.
+    // After dc-b loses a node, it must still accept writes and receive the metadata of dc-a.
     cluster.kill("dc-b-1")?;
     first_write(&cluster, "dc-b-2", 100).await?;
     let (reader, expected) = (cluster.s3("dc-b-3"), body(200));
@@ -452,7 +452,7 @@ async fn mirrors_of_a_lost_node_are_rebuilt_on_others() -> Result<()> {
     ensure!(lost.starts_with("dc-b"), "{lost:?}");
     cluster.kill(&lost)?;
     write(&cluster, &NODES, 30..40).await?;
-    // Everything is durable in dc-b only when its mirrors are on other nodes and complete there.
+    // The wait succeeds only after other nodes of dc-b have taken over the lost node's mirrors and completed them.
     wait_until("everything durable in dc-b again", Duration::from_secs(90), async || {
         cluster.wait_replicated("dc-b", &["--from", "dc-a"]).is_ok()
     })

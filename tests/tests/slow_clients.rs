@@ -115,7 +115,7 @@ async fn assigned(rest: &S3) -> Result<String> {
     Ok(format!("/{}", assigned["fid"].as_str().context("a fid")?))
 }
 
-/// A value from the memory status of a process, in bytes.
+/// The field `name` of `/proc/PID/status`, in bytes.
 fn memory(pid: u32, name: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix(name)).with_context(|| format!("{name} is missing"))?;
@@ -123,7 +123,7 @@ fn memory(pid: u32, name: &str) -> Result<u64> {
     Ok(kib << 10)
 }
 
-/// The memory of this machine's sockets in the kernel, in bytes.
+/// The kernel memory that all TCP sockets of this machine use, in bytes.
 fn socket_memory() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/net/sockstat").ok()?;
     let pages: u64 = text.lines().find(|line| line.starts_with("TCP:"))?.rsplit(' ').next()?.parse().ok()?;
@@ -174,7 +174,7 @@ async fn slow_clients_do_not_affect_others() -> Result<()> {
     ensure!(most < MEMORY_MAX, "the node took {} MB", most / 1_000_000);
     let (alone, beside) = (median(alone), median(beside));
     println!("median p99: {alone:?} without them, {beside:?} with them; {} MB at most", most / 1_000_000);
-    // A small run shares its machine with other tests, and has too few requests for strict limits.
+    // A small run has too few requests for strict limits.
     let (factor, slack) = if size.is_full() { (1.5, 0.005) } else { (10.0, 1.0) };
     ensure!(beside.as_secs_f64() <= factor * alone.as_secs_f64() + slack, "p99 {beside:?}, without them {alone:?}");
     Ok(())

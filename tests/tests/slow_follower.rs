@@ -1,5 +1,5 @@
 //! A node that was down for a long time catches up over a slow link. It needs a raft snapshot of a partition, because
-//! the entries that it missed were trimmed from the log. The transfer takes longer than the timeout of any single call
+//! the entries that it missed were trimmed from the log. The transfer takes longer than the timeout of any single RPC
 //! (ADR 0138).
 //!
 //! `MERIDIAN_TEST_FULL=1` uses a link of 0.5 MB/s, and takes seven minutes. Otherwise the link is eight times as fast.
@@ -24,10 +24,11 @@ const LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(4_000_000).expect("above 0"
 const SLOW_LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(500_000).expect("above 0");
 /// Timeout of the snapshot transfer. Over the slow link it takes about 180 s.
 const COPIED: Duration = Duration::from_secs(400);
-/// Time until the raft log is trimmed. The leader keeps the log for a member that responded recently, and checks this
-/// every 10 s.
+/// Time until the raft log is trimmed. The leader keeps the entries that a member needs if that member responded
+/// recently. It checks every 10 s whether it can trim the log.
 const TRIMMED: Duration = Duration::from_secs(25);
-/// Maximum bytes sent until the node has caught up. A copy that restarted would exceed this.
+/// The maximum number of bytes that may be sent until the node has caught up. A snapshot transfer that started over
+/// would exceed it.
 const BYTES_MAX: u64 = 130 << 20;
 /// Timeout of an election on a busy machine, and of the first write after it.
 const WRITES_GO_ON: Duration = Duration::from_secs(30);
@@ -83,7 +84,8 @@ async fn a_follower_behind_a_slow_link_catches_up() -> Result<()> {
     cluster.wait_ready().await?;
     put(&clients[0], OBJECTS, 0).await?;
 
-    // Without one of the others, nothing commits unless the slow node has everything.
+    // Kill one of the other nodes. A write then needs the slow node for its majority, so it commits only if the slow
+    // node has caught up.
     links.set_rate(None);
     cluster.kill(first)?;
     wait_until("a write", WRITES_GO_ON, async || put(&clients[1], OBJECTS + 1, 0).await.is_ok()).await?;

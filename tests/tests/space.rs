@@ -1,5 +1,5 @@
-//! Tests with real processes that the space of deleted data is returned to the disks in every datacenter, and that the
-//! remaining data is unchanged.
+//! Checks that the space of deleted data is returned to the disks in every datacenter, and that the remaining data is
+//! unchanged. The tests use real processes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,15 +10,16 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, set_number, volumes, wait_until};
 
-/// The longest time until space is returned on a busy machine. Before that, volumes are sealed and searched for deleted
-/// data, and the control groups of both datacenters take part.
+/// How long it may take to return space on a busy machine. Volumes must first be sealed and searched for deleted data,
+/// which involves the control groups of both datacenters.
 const RETURNED: Duration = Duration::from_secs(120);
 const WRITERS: usize = 16;
 /// Maximum number of fids that are requested for one blob. The volume of a fid may become full before the blob is
 /// written.
 const ATTEMPTS_MAX: usize = 20;
 const BLOBS: usize = 6000;
-/// In the first half of the blobs, one in this many is kept. Volumes without such a blob become empty.
+/// In the first half of the blobs, every `KEPT`-th blob is kept. All others are deleted, so volumes without a kept blob
+/// become empty.
 const KEPT: usize = 1000;
 
 fn is_kept(index: usize) -> bool {
@@ -26,7 +27,7 @@ fn is_kept(index: usize) -> bool {
 }
 
 fn body(index: usize) -> Bytes {
-    // Half of the data is in small blobs, which share file-system blocks.
+    // A third of the data is in small blobs, which share file-system blocks.
     let size = if index.is_multiple_of(500) { 1 << 20 } else { 1024 };
     vec![(index % 251) as u8; size + index % 7].into()
 }

@@ -21,9 +21,9 @@ const BANNED_WORDS: [(&str, &str); 8] = [
     ("patience", "timeout"),
     ("hands", "sends, transfers"),
 ];
-/// Crates that take `now` and events, and return effects.
+/// Crates without I/O. They receive the current time and events as arguments, and return the effects to execute.
 const PURE_CRATES: [&str; 5] = ["proto/types", "topology", "replicator", "node/index", "node/policy"];
-/// The modules of the S3 gateway. Each uses only those before it.
+/// The modules of the S3 gateway. Each module may use only the modules that are listed before it.
 const S3_MODULES: [&str; 6] = ["protocol", "auth", "object", "bucket", "iam", "server"];
 /// Dependencies and paths that a pure crate must not use.
 const IMPURE_DEPENDENCIES: [&str; 11] =
@@ -328,9 +328,9 @@ fn modules_of_the_s3_gateway_use_only_lower_ones() {
     demand_none("imports that run upwards", &problems);
 }
 
-/// Planted bugs are selected by type (docs/adr/0015): all shipped code uses `Sound`, and the only other `Plant` type is
-/// in `chaos`, which no shipped crate depends on. So no build flag, feature or configuration can enable one in the
-/// binary.
+/// Planted bugs are deliberate bugs that the simulations must find. They are selected by type (docs/adr/0015): all
+/// shipped code uses `Sound`, and the only other `Plant` type is in `chaos`, which no shipped crate depends on. So no
+/// build flag, feature or configuration can enable one in the binary.
 #[test]
 fn no_planted_bug_can_be_enabled_in_the_binary() {
     let mut problems = Vec::new();
@@ -339,7 +339,7 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
         let (text, place) = (fs::read_to_string(path).unwrap(), shown(path));
         let is_pure = PURE_CRATES.iter().any(|krate| place.starts_with(&format!("{krate}/")));
         let is_simulation = place.starts_with("chaos/");
-        // Part of the control group's state machine.
+        // This file counts as pure, because it is part of the control group's state machine.
         let is_pure = is_pure || place == "node/control/src/repair_rows.rs";
         let is_pure = is_pure || place.starts_with("node/volume-replicas/src/protocol/");
         for (number, line) in text.lines().enumerate() {

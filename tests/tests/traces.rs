@@ -1,7 +1,7 @@
-//! Tests tracing, with real processes and an OTLP receiver in the test. One PUT must produce one trace. It covers the
-//! gateway, the volume's replicas, the commit, and the arrival in the other datacenter.
+//! Tests tracing, with real processes and an OTLP receiver in the test. One PUT must produce one trace. The trace
+//! covers the gateway, the volume's replicas, the commit, and the arrival in the other datacenter.
 //!
-//! `MERIDIAN_TRACE_PICTURE=docs/images/trace.svg` draws the trace of the write for the documents.
+//! `MERIDIAN_TRACE_PICTURE=docs/images/trace.svg` saves a picture of this trace for the documentation.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -121,8 +121,8 @@ async fn start(endpoint: Option<&str>) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Spans as bars over time, in SVG: one colour for each datacenter. Bars that are much longer than the request are cut
-/// off.
+/// Draws the spans as an SVG timeline, with one colour for each datacenter. Bars that are much longer than the request
+/// are truncated.
 fn picture(spans: &[Seen]) -> String {
     const ROW: f64 = 30.0;
     const NAMES: f64 = 250.0;
@@ -179,7 +179,7 @@ async fn one_write_is_one_trace_across_datacenters() -> Result<()> {
         round += 1;
         trace = format!("{}{round:08x}", &TRACE[..24]);
         let returned = traced_put(&s3, &trace, &format!("key-{round}")).await.unwrap_or_default();
-        // Wait for the last span of each datacenter. Spans that ended earlier were sent with it.
+        // Wait for the last span of each datacenter. Spans that ended earlier have then arrived too.
         let arrives = async || {
             let spans = receiver.of_trace(&trace);
             ["S3 request", "bytes arrive"].iter().all(|name| spans.iter().any(|span| span.name == *name))
@@ -205,7 +205,7 @@ async fn one_write_is_one_trace_across_datacenters() -> Result<()> {
     ensure!(entry.parent == commit.span && entry.datacenter == "dc-b", "{spans:#?}");
     ensure!(named("bytes arrive")[0].parent == entry.span, "{spans:#?}");
 
-    // An error names the trace, and so does the access log.
+    // Both an error response and the access log contain the trace id.
     let parent = format!("00-{TRACE}-{CLIENT_SPAN}-01");
     let missing = s3.call(Method::GET, &object_path(BUCKET, "missing"), &[("traceparent", &parent)], "").await?;
     ensure!(missing.status == StatusCode::NOT_FOUND && missing.elements("TraceId") == [TRACE], "{}", missing.text());

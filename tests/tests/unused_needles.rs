@@ -1,5 +1,5 @@
 //! A failed write leaves needles (blobs in a volume) that no object refers to. This test checks with real processes
-//! that they are deleted in every datacenter, and that nothing else is.
+//! that they are deleted in every datacenter, and that all other data is kept.
 //!
 //! `MERIDIAN_TEST_FULL=1` kills the node 25 times.
 
@@ -24,7 +24,7 @@ const WRITERS: u64 = 4;
 /// A short limit for the duration of a write. The node starts to search for a write's unused needles at most a minute
 /// after this limit has passed.
 const WRITE_MS_MAX: i64 = 8_000;
-/// Timeout of the search, on a busy machine.
+/// How long it may take to find and delete unused needles, on a busy machine.
 const DELETED: Duration = Duration::from_secs(240);
 
 /// Sends the first half of a PUT, and waits until its first chunk is in a volume. The upload is never completed.
@@ -80,7 +80,8 @@ async fn bytes_of_failed_writes_are_deleted_and_acknowledged_objects_stay() -> R
         s3.put(BUCKET, &key, body.clone()).await?;
         acknowledged.insert(key, body);
         let started = begin_upload(&cluster, &s3).await?;
-        // Other writes are interrupted by the kill at any point, some of them after their response.
+        // Start more writes at different times, so that the kill finds them at different stages. Some may already be
+        // acknowledged.
         let write = async |writer: u64| {
             let key = format!("{round}-{writer}");
             let body = describing_body(&key, round, OBJECT_SIZE);
@@ -101,7 +102,7 @@ async fn bytes_of_failed_writes_are_deleted_and_acknowledged_objects_stay() -> R
     }
     s3.put(BUCKET, "last", Bytes::from_static(b"last")).await?;
 
-    // Exactly the listed objects and the blob remain.
+    // The live bytes must shrink to the size of the listed objects, plus a margin for the blob and for overhead.
     let mut used = 0;
     for (key, _) in s3.list(BUCKET, "").await? {
         used += s3.get(BUCKET, &key).await?.with_context(|| format!("{key} is listed and not there"))?.len() as u64;

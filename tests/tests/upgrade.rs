@@ -1,8 +1,9 @@
 //! A rolling upgrade under load: two datacenters of three nodes go from the previous release to this one, node by node.
 //!
-//! The previous release is the commit in `tests/previous-release`. It is the newest release with a lower feature level
-//! (the version of commands and rows that it understands). Its binary also creates the files of the cluster, as in a
-//! real installation. After each release, put the commit of that release into the file.
+//! The previous release is the commit in `tests/previous-release`. It is the newest release whose feature level is
+//! lower than that of this build. A feature level is the version of the commands and rows that a binary understands.
+//! The previous binary also creates the files of the cluster, as in a real installation. After each release, put the
+//! commit of that release into the file.
 //!
 //! Invariants: no acknowledged object is ever missing or wrong at any node; every request is served by some node.
 
@@ -25,11 +26,11 @@ use tokio::task::JoinSet;
 const BUCKET: &str = "upgraded";
 const FIRST: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
 const SECOND: [&str; 3] = ["dc-b-1", "dc-b-2", "dc-b-3"];
-/// Clients of each datacenter.
+/// The number of clients in each datacenter.
 const CLIENTS: usize = 3;
 /// Pause of a client between two objects, and before it sends a request to the next node.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Timeout of a request at all nodes of a datacenter, and of the effects of the start of a node.
+/// How long a request is retried at the nodes of a datacenter. Also the timeout of the waits after a node has started.
 const SERVED: Duration = Duration::from_secs(60);
 /// Number of concurrent reads in the final check of all objects.
 const READS_AT_ONCE: usize = 16;
@@ -175,7 +176,7 @@ async fn upgrade(cluster: &mut Cluster, previous: &Path, before: u64) -> Result<
     refused.await.with_context(|| cluster.log(last))?;
     restart(cluster, last, &newest).await?;
 
-    // The logs between datacenters use only the feature level that both understand.
+    // The replication logs use only a feature level that both datacenters understand.
     let in_logs = level(cluster, one, "log_feature_level");
     ensure!(in_logs == Some(before), "the log level rose before dc-b was upgraded: {in_logs:?}");
     for node in SECOND {

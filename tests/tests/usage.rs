@@ -27,7 +27,7 @@ async fn show(cluster: &Cluster, datacenter: &str) -> Result<Value> {
     Ok(serde_json::from_slice(&shown.stdout)?)
 }
 
-/// Sets the quota, as soon as all datacenters are known to understand it.
+/// Sets the quota. Retries, because the command is refused until all datacenters are known to support quotas.
 async fn set_quota(cluster: &Cluster, datacenter: &str, quota: &str) -> Result<()> {
     let mut last = None;
     let is_set = async || {
@@ -74,7 +74,8 @@ async fn write(cluster: &Cluster) -> Result<BTreeMap<usize, usize>> {
                 None => sizes.remove(&number),
             };
         }
-        // Replicate between rounds. Otherwise a later write in the other datacenter may get a lower stamp.
+        // Replicate between rounds. Otherwise a later write in the other datacenter may get a lower timestamp, and lose
+        // against the earlier write.
         replicate(cluster, "dc-a", &BOTH, &BOTH).await?;
     }
     Ok(sizes)

@@ -1,4 +1,4 @@
-//! Users in several datacenters: created in one, valid in all, and deleted from all.
+//! Tests users. A user that is created in one datacenter is valid in all, and a deleted user is refused in all.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn cli(cluster: &Cluster, words: &[&str]) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// The S3 client of another user in a datacenter, at the same endpoint as the administrator's.
+/// An S3 client for `datacenter` that signs with the given keys instead of the administrator's.
 fn s3_of(cluster: &Cluster, datacenter: &str, access_key: &str, secret_key: &str) -> Result<S3> {
     let ready: Value = serde_json::from_slice(&std::fs::read(cluster.directory().join("ready.json"))?)?;
     let datacenters = ready["datacenters"].as_array().expect("datacenters");
@@ -53,7 +53,7 @@ async fn users_are_replicated_and_deleted_in_all_datacenters() -> Result<()> {
     let denied = bob_b.call(Method::GET, "/anns-bucket/key", &[], Bytes::new()).await?;
     assert_eq!(denied.status, StatusCode::FORBIDDEN);
 
-    // A second key works until it is disabled. The first key works until the user is deleted.
+    // A second access key works until it is disabled. The first one works until the user is deleted.
     let second = cli(&cluster, &["user", "key", "create", "ann", "--json"])?;
     let (key, secret) = (second["access_key"].as_str().unwrap(), second["secret_key"].as_str().unwrap());
     cluster.wait_replicated("dc-b", &[])?;
@@ -124,7 +124,7 @@ async fn an_administrator_learns_which_statement_decides() -> Result<()> {
     let (ann, bob) = (ann?, bob?);
     ann.create_bucket("photos").await?;
     ann.put("photos", "a.jpg", "a picture").await?;
-    // The command's result matches the gateway's decision.
+    // Runs `user may`, checks that its result matches the gateway's response to a real GET, and returns its reason.
     let reads = async |name: &str, s3: Option<&S3>| {
         let may_output = cluster.cli(&["user", "may", name, "s3:GetObject", "photos/a.jpg", "--json"])?;
         let found: Value = serde_json::from_slice(&may_output.stdout)?;

@@ -17,14 +17,14 @@ const BUCKET: &str = "kept";
 const OBJECTS: usize = 48;
 /// An offset inside the first needle of a volume.
 const IN_FIRST_NEEDLE: u64 = 64 + 2000;
-/// Timeout of seals and new mirrors, on a busy machine.
+/// How long it may take until volumes are sealed and mirrored, on a busy machine.
 const SETTLED: Duration = Duration::from_secs(90);
 
 fn body(index: usize) -> Bytes {
     format!("object {index:03} ").repeat(25_000).into()
 }
 
-/// Runs `volume verify` in a datacenter. Returns whether all is intact, and the command's JSON output.
+/// Runs `volume verify` in a datacenter. Returns whether all data is intact afterwards, and the command's JSON output.
 fn verify(cluster: &Cluster, node: &str, what: &str) -> Result<(bool, Value)> {
     let output = cluster.cli_at(node, &["volume", "verify", what, "--json"])?;
     let listing = serde_json::from_slice(&output.stdout);
@@ -46,7 +46,7 @@ fn flip(cluster: &Cluster, node: &str, volume: &Value, offset: u64) -> Result<()
     Ok(file.write_all_at(&byte, offset)?)
 }
 
-/// The node with a copy of a volume: `primary`, `secondary` or `mirror`.
+/// The node that holds the volume's copy with the given role: `primary`, `secondary` or `mirror`.
 fn holder<'a>(volume: &'a Value, role: &str) -> Result<&'a str> {
     let mut copies = volume["copies"].as_array().context("copies")?.iter();
     copies.find(|copy| copy["role"] == role).and_then(|copy| copy["node"].as_str()).context("a copy")

@@ -1,4 +1,4 @@
-//! Which other disks must respond before a node that boots takes part in its datacenter's raft groups (rule
+//! Decides which other nodes must respond before a booting node may take part in its datacenter's raft groups (rule
 //! `intact-disks-confirm`).
 //!
 //! A node with a replaced disk has forgotten the votes and log entries that other nodes counted on. Together with a
@@ -6,8 +6,9 @@
 //! waits until enough other nodes have reported which of its earlier boots they remember. The caller evaluates these
 //! reports. It refuses to start a node that has booted before but now has an unused disk.
 //!
-//! Invariants: an unused disk never counts towards a majority, the node's own included. Without an intact majority, a
-//! boot needs a response from every voter. If none of them remembers anything, the datacenter is new.
+//! Invariants: an unused disk never counts towards a majority, even if it is the booting node's own disk. Unless a
+//! majority of the voters has intact disks, a boot needs a response from every voter. If no voter remembers an earlier
+//! boot, the datacenter is new.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +17,9 @@ use meridian_types::{NodeId, Plant, Planted};
 /// The state of a node's disk with respect to the raft groups of its datacenter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskState {
-    /// It holds the votes that it has given, and the log entries that it has acknowledged.
+    /// The disk holds the votes that the node has cast, and the log entries that it has acknowledged.
     Intact,
-    /// It has never voted: it is new, or replaces one that was lost.
+    /// The node has never voted with this disk. Either the node is new, or the disk replaces a lost one.
     Unused,
 }
 
@@ -48,27 +49,29 @@ pub fn awaited_confirmations<P: Plant>(
     if confirming.count() > boot.voters.len() / 2 || plant.has(Planted::UnconfirmedDiskVotes) {
         return BTreeSet::new();
     }
-    // A datacenter of two nodes has one voter. If its disk is unused, only the other node can confirm its boot.
+    // A datacenter of two nodes has one voter. If the voter's disk is unused, only the other node can confirm the
+    // voter's boot.
     let is_only_voter = boot.voters.iter().all(|voter| *voter == boot.node);
     let others = if is_only_voter { boot.nodes } else { boot.voters };
     others.iter().copied().filter(|node| *node != boot.node && !responded.contains_key(node)).collect()
 }
 
-/// Which disks are lost, when other nodes remember a node whose disk is unused.
+/// The extent of a disk loss. A loss is detected when a node boots with an unused disk, although other nodes remember
+/// an earlier boot of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LostDisks {
     /// Only this node's disk is lost, because another disk of the datacenter is intact. This node can't rejoin.
     Own,
-    /// No disk of the datacenter is left. It is founded again (bootstrapped anew), and gets its data from other
-    /// datacenters.
+    /// No disk of the datacenter is left. The datacenter is founded again (bootstrapped anew), and gets its data from
+    /// other datacenters.
     All,
     /// Undecided until these nodes respond.
     Unknown(BTreeSet<NodeId>),
 }
 
 /// Decides which disks are lost, for a booting node that has an unused disk but is remembered by other nodes (rule
-/// `one-founding-again`). A node that is already bootstrapping the datacenter anew with this one must appear as unused
-/// in `responded`, even if it has voted since.
+/// `one-founding-again`). Another node may already be founding the datacenter again together with this node. The caller
+/// must list that node as `Unused` in `responded`, even if it has voted since.
 pub fn judge_lost_disks<P: Plant>(plant: P, boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskState>) -> LostDisks {
     let others: BTreeSet<NodeId> = boot.nodes.union(boot.voters).copied().filter(|node| *node != boot.node).collect();
     if others.iter().any(|node| responded.get(node) == Some(&DiskState::Intact)) {

@@ -1,10 +1,11 @@
-//! Why a placement is refused, in words that an operator can act on: what is needed, where, and what is available.
+//! The reasons for refusing a placement. The messages are written for operators: they state what is needed, where, and
+//! what is available.
 
 use std::fmt;
 
 use meridian_types::{DatacenterId, DatacenterName, NodeId, ReplicaCode};
 
-/// What is missing for a replica code, or wrong with a tree or a set of replicas.
+/// A replica code can't be satisfied, or a topology tree or a set of replicas is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     #[error("{code} needs {} in other datacenters; the cluster has {}", Copies(*needed), Word(*has))]

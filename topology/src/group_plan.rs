@@ -7,8 +7,9 @@
 //! are balanced over the nodes.
 //!
 //! Invariants: a group that has lost its majority is left as it is, because raft can't change it; a step removes at
-//! most half of the replicas that hold the data; while three nodes stay, no group shrinks below three. The same plan
-//! and nodes give the same result everywhere, and repeated calls reach a stable plan.
+//! most half of the replicas that hold the data; as long as at least three nodes stay in the datacenter, no group
+//! shrinks below three replicas. The same plan and nodes give the same result everywhere, and repeated calls reach a
+//! stable plan.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,17 +51,18 @@ impl GroupPlan {
     }
 }
 
-/// What is planned for a node.
+/// The membership state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GroupStanding {
     /// The node is about to start, or is still copying the state of the control group and the catalog. It gets no vote
     /// yet, and no group shrinks because of its absence.
     Joining,
-    /// It takes part in groups.
+    /// The node takes part in groups, and stays in the datacenter.
     Member,
     /// It is running, and its replicas move to other nodes.
     Leaving,
-    /// It does not run and will never return. A node that is missing from the list also counts as lost.
+    /// It does not run and will never return. A node that is missing from the `nodes` of `plan_groups` also counts as
+    /// lost.
     Lost,
 }
 
@@ -88,7 +90,7 @@ struct Planner<'n> {
     plan: GroupPlan,
     /// The nodes that run, with their racks.
     running: BTreeMap<NodeId, &'n str>,
-    /// The running nodes that stay.
+    /// The nodes with the standing `Member`: they are running, and are neither joining nor leaving.
     members: BTreeSet<NodeId>,
     /// The number of members once the joining nodes have joined.
     members_expected: usize,
@@ -128,8 +130,8 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The members in racks where a group has no replica. Empty if the replicas are already in different racks, or if
-    /// one replica is on a node that is not a member.
+    /// The member nodes in those racks where the group has no replica. The result is empty if the replicas are already
+    /// in different racks, or if one replica is on a node that is not a member.
     fn uncovered(&self, replicas: &[NodeId]) -> Vec<NodeId> {
         if !self.is_whole(replicas) {
             return Vec::new();
@@ -238,8 +240,8 @@ impl<'n> Planner<'n> {
             return candidate(None).map(|node| Change { remove: None, add: Some(node), urgency });
         }
         if is_surplus {
-            // Remove one replica. Prefer one that shares its rack, and then the node with the most replicas. On a tie,
-            // keep the first replica, which is the leader.
+            // Remove one replica. Prefer one that shares its rack with another replica, and then the node with the most
+            // replicas. On a tie, remove the later one in the list, because the first voter leads the control group.
             let others = replicas.iter().copied().enumerate();
             let surplus = others.max_by_key(|(place, node)| {
                 (racks_without(Some(*node)).contains(self.running[node]), load(*node), *place)
@@ -249,7 +251,8 @@ impl<'n> Planner<'n> {
         None
     }
 
-    /// Moves replicas from the nodes with the most to those with the fewest, until they differ by at most one.
+    /// Moves replicas from the nodes with the most to those with the fewest, until the counts differ by at most one.
+    /// Returns whether a replica moved.
     fn balance_replicas(&mut self) -> bool {
         let mut changed = BTreeSet::new();
         while changed.len() < PARTITIONS_CHANGED_MAX {
@@ -277,8 +280,8 @@ impl<'n> Planner<'n> {
         !changed.is_empty()
     }
 
-    /// Whether all replicas of a group are on nodes that stay. Only such groups are rebalanced. The others have lost
-    /// their majority, or wait for a joining node.
+    /// Whether all replicas of a group are on nodes that stay. Only such groups are rebalanced. Any other group has
+    /// lost its majority, or waits for a joining node.
     fn is_whole(&self, replicas: &[NodeId]) -> bool {
         replicas.iter().all(|node| self.members.contains(node))
     }

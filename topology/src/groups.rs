@@ -1,10 +1,12 @@
-//! Which nodes of a datacenter vote in its raft groups: the control group's voters and each partition's replicas. Pure.
+//! Decides which nodes of a datacenter vote in its raft groups: the control group's voters and each partition's
+//! replicas. The module does no I/O.
 //!
 //! This placement is used to bootstrap the groups. It is deterministic, so every node that knows the members computes
 //! the same groups. A peer in another datacenter therefore knows which node to query.
 //!
 //! Invariants: a group names no node twice; the numbers of replicas on any two nodes differ by at most one, and so do
-//! the numbers of leaders; consecutive members come from different racks as long as there are others.
+//! the numbers of leaders; consecutive members of a group come from different racks, as long as another rack has unused
+//! nodes.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +22,7 @@ pub struct Member {
     pub rack: String,
 }
 
-/// The replicas of a partition, in the order in which they should lead it.
+/// The replicas of a partition, and its preferred leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     pub replicas: Vec<NodeId>,
@@ -29,7 +31,8 @@ pub struct Group {
 }
 
 /// How many nodes vote in the control group of a datacenter with this many nodes: an odd number, so that no vote is
-/// wasted, and at most five. Two nodes have one voter: a second one would only make the group fail more often.
+/// wasted, and at most five. A datacenter of two nodes has one voter, because a second voter would only make the group
+/// fail more often.
 #[must_use]
 pub const fn control_voters_count(nodes: usize) -> usize {
     match nodes {
@@ -70,7 +73,7 @@ pub fn partition_groups(members: &[Member], partitions: u16) -> Vec<Group> {
         .collect()
 }
 
-/// One node of each rack in turn, racks by name and nodes by id.
+/// Orders the nodes by taking one from each rack in turn. Racks are sorted by name, and the nodes of a rack by id.
 fn interleaved(members: &[Member]) -> Vec<NodeId> {
     let mut racks: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for member in members {

@@ -1,4 +1,5 @@
-//! The tree of datacenters, racks and nodes, and where the copies of a replica code go. Pure.
+//! Models the tree of datacenters, racks and nodes, and decides where to place the copies that a replica code requires.
+//! The crate does no I/O.
 //!
 //! One policy both selects and validates placements. The crate also has the planners for repair, for moving raft groups
 //! and for verifying volumes. It does not track which nodes are alive. Its results are proposals: only the control

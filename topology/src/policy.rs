@@ -14,7 +14,7 @@ use meridian_types::{DatacenterId, NodeId, ReplicaCode};
 
 use crate::{Datacenter, Node, PlacementError, Tree};
 
-/// Where the copies of volumes of one code go.
+/// Decides where the copies of a volume are placed, for one replica code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
     code: ReplicaCode,
@@ -31,7 +31,7 @@ pub struct LocalSet {
     pub secondaries: Vec<NodeId>,
 }
 
-/// A rack with its usable nodes, the preferred first.
+/// A rack with its usable nodes, sorted by `preference`.
 struct Candidates<'a> {
     rack: &'a str,
     nodes: Vec<(NodeId, Node)>,
@@ -42,8 +42,8 @@ impl Policy {
         Self { code, free_bytes_min }
     }
 
-    /// Selects the replicas in `datacenter`: nodes with most free space first, ties to the smaller id. With `primary`
-    /// given, the set is built around that node.
+    /// Selects the replicas in `datacenter`. Nodes with more free space are preferred; on a tie, the smaller id wins.
+    /// If `primary` is given, that node is the primary, and only the secondaries are selected.
     ///
     /// # Errors
     /// The datacenter has too few usable racks or nodes for the code's y and z. The error says which.
@@ -60,7 +60,7 @@ impl Policy {
         let primary = primary.unwrap_or(home.nodes[0].0);
         let neighbours = home.nodes.iter().map(|(id, _)| *id).filter(|id| *id != primary).take(same_rack);
 
-        // One node of each other rack: the preferred node represents its rack.
+        // From each other rack, only the most preferred node is a candidate.
         let mut others: Vec<_> =
             racks.iter().filter(|other| other.rack != home.rack).map(|other| other.nodes[0]).collect();
         if others.len() < other_racks {
@@ -76,7 +76,7 @@ impl Policy {
     /// copies exist already.
     ///
     /// # Errors
-    /// The first thing that is wrong with the set.
+    /// The first problem that is found in the set.
     pub fn validate_local(&self, tree: &Tree, datacenter: DatacenterId, set: &LocalSet) -> Result<(), PlacementError> {
         let place = tree.datacenter(datacenter)?;
         let home = live_rack(place, set.primary)?;
@@ -101,7 +101,7 @@ impl Policy {
     }
 
     /// Selects the datacenters that mirror the `counter`-th volume of `owner`, sorted by id. Consecutive counters
-    /// rotate over the other members, so that each holds its share.
+    /// rotate over the other members, so that each member holds an equal share of the mirrors.
     ///
     /// # Errors
     /// `Datacenters` when the cluster has too few other members for x.
@@ -125,7 +125,8 @@ impl Policy {
     /// Whether `mirrors` are x different members other than `owner`.
     ///
     /// # Errors
-    /// `Mirror` for a datacenter that can't be one, `Datacenters` when their number is not x.
+    /// `Mirror` if a datacenter is the owner, is not a member, or is listed twice. `Datacenters` if the number
+    /// of mirrors is not x.
     pub fn validate_mirrors(
         &self,
         members: &BTreeSet<DatacenterId>,
@@ -156,8 +157,8 @@ impl Policy {
         racks.filter(|candidates| !candidates.nodes.is_empty()).collect()
     }
 
-    /// Selects the rack for the primary and its z neighbours. This is the rack of `primary` if given. Otherwise it is
-    /// the rack with the emptiest node among those that have enough usable nodes.
+    /// Selects the rack for the primary and its z neighbours. This is the rack of `primary` if given. Otherwise, of the
+    /// racks with enough usable nodes, it is the one that contains the node with the most free space.
     fn select_rack<'r, 'a>(
         &self,
         place: &Datacenter,
@@ -206,7 +207,7 @@ impl Policy {
 const UNKNOWN: &str = "is not registered there";
 const NOT_LIVE: &str = "is not live";
 
-/// Sorts the node with most free space first, then the smaller id.
+/// A sort key that puts nodes with more free space first. On a tie, the smaller id comes first.
 fn preference((id, node): &(NodeId, Node)) -> (Reverse<u64>, NodeId) {
     (Reverse(node.free_bytes), *id)
 }

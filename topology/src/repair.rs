@@ -1,4 +1,5 @@
-//! The repair planner: computes a short list of steps from the state of a datacenter and its replica codes. Pure.
+//! The repair planner: computes a short list of steps from the state of a datacenter and its replica codes. It does no
+//! I/O.
 //!
 //! It replaces lost replicas, moves data off nodes that are draining or leaving, and balances data across nodes. It
 //! does not execute steps, and does not remember them: a step that was committed is part of the next state.
@@ -6,7 +7,8 @@
 //! Invariants:
 //! - No step reduces the number of complete replicas: a copy replaces a replica only when it is complete,
 //!   and a file is dropped when its replacement is complete (`old-mirror-counts`).
-//! - Without further faults, repeated plans end with every code met that the live nodes can meet.
+//! - Without further faults, repeated planning terminates. Every replica code that the live nodes can satisfy is then
+//!   satisfied.
 //! - The same state gives the same plan.
 
 use std::cmp::Reverse;
@@ -14,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{NodeId, Plant, Planted, ReplicaCode, Sound, VolumeId};
 
-/// The health of a node, by how long gossip has not heard from it. Each level triggers more repair work.
+/// The health of a node, based on how long it has been missing from gossip. Each level triggers more repair work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Standing {
     #[default]
@@ -33,11 +35,11 @@ pub enum Standing {
 pub struct RepairNode {
     pub rack: String,
     pub standing: Standing,
-    /// It will never return.
+    /// The node was declared lost, and will never return.
     pub lost: bool,
     /// It receives no new data, and its data is moved. Its open volumes are sealed if other nodes can host new ones.
     pub draining: bool,
-    /// It is to be removed: it drains, and its open volumes are sealed in any case.
+    /// The node is being removed. It drains, and its open volumes are sealed even if no other nodes can host new ones.
     pub leaving: bool,
     /// The disk space that is available for replicas.
     pub free_bytes: u64,
@@ -65,8 +67,8 @@ pub struct RepairVolume {
 /// The progress of the mirror of another datacenter's volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MirrorStage {
-    /// The volume is still open, or its last bytes have not arrived. `caught_up`: the mirror has all bytes that count
-    /// as durable in this datacenter.
+    /// The volume is still open, or its last bytes have not arrived. `caught_up` means that the mirror has all bytes
+    /// that count as durable in this datacenter.
     Growing { caught_up: bool },
     /// The volume is sealed, and all of it is here.
     Whole,
@@ -81,7 +83,7 @@ pub struct RepairMirror {
     pub stage: MirrorStage,
 }
 
-/// A copy that was begun: `to` will take the place of `replaces`.
+/// A volume transfer in progress. When it is complete, the replica on `to` replaces the one on `replaces`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RunningCopy {
     pub volume: VolumeId,
@@ -110,8 +112,8 @@ pub struct RepairState {
     pub replaced: Vec<ReplacedFile>,
     /// All nodes have been present for a while, so data may be moved purely for balancing.
     pub balances: bool,
-    /// A node was added and is about to start. Copies that can wait are deferred for it, so that data is not copied
-    /// twice.
+    /// A node was added and is about to start. Transfers that are not urgent wait for this node, so that data is not
+    /// copied twice.
     pub awaits_node: bool,
 }
 
@@ -119,7 +121,7 @@ pub struct RepairState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairBudget {
     pub copies_max: usize,
-    /// Copies to one node.
+    /// The maximum number of concurrent transfers to one node.
     pub copies_per_node_max: usize,
 }
 
@@ -128,17 +130,19 @@ pub struct RepairBudget {
 pub enum RepairStep {
     /// Seal a volume that can't be written to.
     Seal { volume: VolumeId },
-    /// Give up a copy: the node that it replaces is back, or its target is gone.
+    /// Cancel a transfer, because the node that was to be replaced is back, or because the target node is unreachable
+    /// or lost.
     Cancel { volume: VolumeId, to: NodeId },
-    /// Let another node mirror a volume of another datacenter.
+    /// Move the mirror of another datacenter's volume from node `from` to node `to`.
     MoveMirror { volume: VolumeId, from: NodeId, to: NodeId },
     /// Delete a file that has been replaced.
     Drop { volume: VolumeId, node: NodeId },
-    /// Copy a sealed volume to `to`, which then takes the place of `replaces`. `primary` leads the replicas afterwards.
+    /// Copy a sealed volume to `to`, which then takes the place of `replaces`. `primary` is the volume's primary
+    /// afterwards.
     Copy { volume: VolumeId, replaces: NodeId, to: NodeId, primary: NodeId },
 }
 
-/// What is to be done next, the most urgent copies first.
+/// Returns the next repair steps. `Copy` steps are ordered by urgency, the most urgent first.
 #[must_use]
 pub fn plan_repair(state: &RepairState, budget: RepairBudget) -> Vec<RepairStep> {
     plan_repair_planted(Sound, state, budget)
@@ -159,7 +163,7 @@ pub fn plan_repair_planted(plant: impl Plant, state: &RepairState, budget: Repai
     steps
 }
 
-/// Two nodes count as balanced if they differ by at most 1/`UNEVEN_SHARE` of the bytes on the fuller one.
+/// Two nodes count as balanced if their stored bytes differ by at most 1/`UNEVEN_SHARE` of the bytes on the fuller one.
 const UNEVEN_SHARE: u64 = 10;
 /// How many of the fullest and of the emptiest nodes are considered for one move.
 const BALANCED_NODES_MAX: usize = 4;
@@ -170,7 +174,7 @@ const FREE_BYTES_STEP: u64 = 1 << 30;
 struct Planner<'a> {
     state: &'a RepairState,
     copies: BTreeMap<VolumeId, RunningCopy>,
-    /// Files that their nodes are to delete.
+    /// Files whose nodes have been instructed to delete them.
     dropped: BTreeSet<(VolumeId, NodeId)>,
 }
 
@@ -194,7 +198,7 @@ impl<'a> Planner<'a> {
         Self { state, copies, dropped }
     }
 
-    /// A node that was never registered is gone.
+    /// The standing of a node. A node that is not registered counts as `Gone`.
     fn standing(&self, node: NodeId) -> Standing {
         self.state.nodes.get(&node).map_or(Standing::Gone, |node| node.standing)
     }
@@ -234,7 +238,8 @@ impl<'a> Planner<'a> {
                 // Without its primary, the volume's closed timestamp stops advancing. That stalls the data watermark,
                 // so seal at once.
                 RepairStage::Open | RepairStage::Sealing if is_missed => true,
-                // Writes need all secondaries. Wait until one is silent, because a missed one may only be restarting.
+                // Writes need all secondaries. Seal only when one of them is `Silent`, because a `Missed` node may only
+                // be restarting.
                 RepairStage::Open => secondaries.iter().any(|node| self.standing(*node) >= Standing::Silent),
                 RepairStage::Sealing => false,
             }
@@ -256,7 +261,8 @@ impl<'a> Planner<'a> {
         let cancelled = move |copy: &&RunningCopy| {
             let is_back = self.is_whole(copy.replaces) && !self.is_draining(copy.replaces);
             let volume = self.state.volumes.iter().find(|volume| volume.volume == copy.volume);
-            // A copy for balancing, or to meet the replica code, is still useful when the replaced node is live.
+            // A transfer that balances the nodes, or that corrects the placement for the replica code, is useful even
+            // if the replaced node is live.
             let is_of_use = self.state.balances || volume.is_some_and(|volume| !self.is_met(volume));
             (is_back && !is_of_use) || self.standing(copy.to) >= Standing::Silent || self.is_lost(copy.to)
         };
@@ -302,7 +308,7 @@ impl<'a> Planner<'a> {
         self.dropped.contains(&(volume, node))
     }
 
-    /// Files whose replacements are complete.
+    /// Returns a `Drop` step for each replaced file whose replacement is complete.
     fn drops(&self, plant: impl Plant) -> Vec<RepairStep> {
         let waiting: BTreeSet<VolumeId> =
             self.state.replaced.iter().filter(|file| !file.dropped).map(|file| file.volume).collect();
@@ -337,8 +343,8 @@ impl<'a> Planner<'a> {
                 break;
             }
             let volume = &self.state.volumes[need.index];
-            // A volume with one copy left is urgent, so it avoids busy nodes. Other volumes wait for the best node, so
-            // that they need not be moved again.
+            // A volume with one copy left is urgent, so prefer a target node that can start the transfer now. Other
+            // volumes wait for the best node, so that they need not be moved again.
             let is_busy = |node: NodeId| {
                 need.copies_left == 1 && running.get(&node).is_some_and(|count| *count >= budget.copies_per_node_max)
             };
@@ -363,7 +369,8 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// Bytes of sealed volumes on each node that accepts copies, when the copies that were begun are complete.
+    /// For each node that accepts new replicas, the bytes of sealed volumes that it will hold once the running
+    /// transfers are complete.
     fn held_bytes(&self) -> BTreeMap<NodeId, u64> {
         let usable = self.state.nodes.keys().filter(|node| self.takes_copies(**node));
         let mut held: BTreeMap<NodeId, u64> = usable.map(|node| (*node, 0)).collect();
@@ -378,8 +385,8 @@ impl<'a> Planner<'a> {
         held
     }
 
-    /// Copies of sealed volumes from the fullest nodes to the emptiest. Each copy reduces the imbalance, so balancing
-    /// terminates.
+    /// Plans moves of sealed volumes from the fullest nodes to the emptiest. Each move reduces the imbalance, so
+    /// balancing terminates.
     fn balance_replicas(&self, budget: RepairBudget) -> Vec<RepairStep> {
         let mut held = self.held_bytes();
         let (mut steps, mut moved) = (Vec::new(), BTreeSet::new());
@@ -395,7 +402,8 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// A volume whose move reduces the imbalance between two nodes and still meets its code.
+    /// Finds a move that reduces the imbalance between two nodes and still satisfies the volume's replica code. Returns
+    /// the volume, the source node and the target node.
     fn evening_move(
         &self,
         held: &BTreeMap<NodeId, u64>,
@@ -441,8 +449,8 @@ impl<'a> Planner<'a> {
         self.is_met(&RepairVolume { replicas, ..volume.clone() })
     }
 
-    /// Moves of whole mirrors from the nodes with the most to those with the fewest. Only a few move at a time, because
-    /// each is fetched again from its source datacenter.
+    /// Plans moves of complete mirrors from the nodes with the most mirrors to those with the fewest. Only a few move
+    /// at a time, because each is fetched again from its source datacenter.
     fn balance_mirrors(&self, budget: RepairBudget) -> Vec<RepairStep> {
         let usable = self.state.nodes.keys().filter(|node| self.takes_copies(**node));
         let mut held: BTreeMap<NodeId, usize> = usable.map(|node| (*node, 0)).collect();
@@ -495,7 +503,7 @@ impl<'a> Planner<'a> {
         self.state.nodes.get(&node).map(|node| node.rack.as_str())
     }
 
-    /// Whether the replicas are placed as the code's y and z require, whatever state their nodes are in.
+    /// Whether the replicas are in the racks that the replica code requires. The health of their nodes is ignored.
     fn is_met(&self, volume: &RepairVolume) -> bool {
         let (in_home, elsewhere) = wanted(volume.code);
         let home = volume.replicas.first().and_then(|primary| self.rack(*primary));
@@ -504,8 +512,8 @@ impl<'a> Planner<'a> {
         are_apart && others().count() == elsewhere && volume.replicas.len() == in_home + elsewhere
     }
 
-    /// The nodes that should hold a volume after repair, the primary first. It keeps as many of the current replicas as
-    /// possible.
+    /// The nodes that should hold a volume after repair, the primary first. The result keeps as many of the current
+    /// replicas as possible.
     fn goal(
         &self,
         volume: &RepairVolume,
@@ -535,7 +543,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The kept replicas with as many of the usable nodes as the code's y and z demand, the primary first.
+    /// Adds nodes from `usable` to the replicas in `kept`, until the set satisfies the replica code within this
+    /// datacenter. Returns the set with the primary first, or `None` if no such set exists.
     fn full_set(&self, code: ReplicaCode, kept: &[NodeId], usable: &[NodeId]) -> Option<Vec<NodeId>> {
         let (in_home, elsewhere) = wanted(code);
         let mut tried = BTreeSet::new();

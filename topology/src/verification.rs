@@ -1,5 +1,5 @@
-//! The order and the pace in which a node reads its volumes again, to find bytes that its disks have changed or lost.
-//! Pure.
+//! Decides in which order and at what pace a node rereads its volumes, to find bytes that its disks have changed or
+//! lost. The module does no I/O.
 //!
 //! The files are read in rounds, in the order of their volume ids. A round is spread over `ROUND_PERCENT` of the
 //! verification period, and the next one begins as soon as it ends. Each byte is therefore read again within the
@@ -11,7 +11,7 @@
 
 use meridian_types::VolumeId;
 
-/// The share of the period in which a round is read. The rest is a margin for downtime.
+/// The percentage of the verification period that one round takes. The rest is a margin for downtime.
 const ROUND_PERCENT: u64 = 90;
 /// The longest wait for the next step. It is limited, because files may grow meanwhile, which changes the pace.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -54,7 +54,7 @@ impl VerifyRound {
         Self { began_ms: now_ms, position: None, last: None }
     }
 
-    /// `files` are sorted by their volumes; `period_ms` is the time within which each byte is to be read again.
+    /// Returns the next step. `files` must be sorted by volume id. Each byte must be read again within `period_ms`.
     pub fn next(&self, files: &[FileToVerify], now_ms: u64, period_ms: u64) -> VerifyStep {
         let (done, total) = self.progress(files);
         let round_ms = period_ms / 100 * ROUND_PERCENT;
@@ -83,8 +83,9 @@ impl VerifyRound {
         (done, files.iter().map(|file| file.length).sum())
     }
 
-    /// The time since which every byte was verified or written. This is the estimated time at which the previous round
-    /// passed the current position. Without a previous round, it is the start of the first round.
+    /// Returns the time of the oldest verification: every byte was verified or written at this time or later. It is
+    /// estimated as the time at which the previous round passed the current position. Without a previous round, it is
+    /// the start of the first round.
     pub fn verified_since_ms(&self, files: &[FileToVerify]) -> u64 {
         let Some((began_ms, ended_ms)) = self.last else { return self.began_ms };
         let (done, total) = self.progress(files);
@@ -120,7 +121,8 @@ mod tests {
             .collect()
     }
 
-    /// Works until `until_ms`, in steps of `piece` bytes that take no time. Returns when each file was last read.
+    /// Simulates verification until `until_ms`. Each read covers `piece` bytes and takes no time. Returns, for each
+    /// file, all times at which a read of it began.
     fn work(
         round: &mut VerifyRound,
         files: &[FileToVerify],

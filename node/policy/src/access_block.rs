@@ -1,6 +1,6 @@
 //! Settings with which a bucket's owner disables public access and access control lists.
 
-/// S3's four switches against public access.
+/// The four settings of S3's Block Public Access.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PublicAccessBlock {
     /// Refuse ACLs that grant public access.
@@ -13,7 +13,7 @@ pub struct PublicAccessBlock {
     pub restrict_public_buckets: bool,
 }
 
-/// Who owns objects written by others, and whether ACLs are in effect.
+/// Decides who owns the objects that other accounts write to a bucket, and whether ACLs are in effect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Ownership {
     #[default]

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::caller::Caller;
 
-/// Most grants in one ACL (S3).
+/// The maximum number of grants in one ACL, as in S3.
 const GRANTS_MAX: usize = 100;
 const VERSION: u32 = 1;
 
@@ -82,7 +82,7 @@ impl Grantee {
         GROUPS.iter().find(|(group, _)| group == self).map(|(_, uri)| *uri)
     }
 
-    /// The group with a URI.
+    /// Returns the group that has this URI.
     pub fn from_uri(uri: &str) -> Option<Self> {
         GROUPS.iter().find(|(_, known)| *known == uri).map(|(group, _)| group.clone())
     }
@@ -224,7 +224,7 @@ impl Acl {
         self.grants.iter().any(|grant| grant.grantee.is_public())
     }
 
-    /// Whether it grants anything outside the account with this canonical id.
+    /// Whether the ACL has a grantee other than `account`, which is a canonical id.
     pub fn reaches_others(&self, account: &str) -> bool {
         self.grants.iter().any(|grant| !matches!(&grant.grantee, Grantee::User(id) if id == account))
     }
@@ -237,7 +237,7 @@ impl Acl {
     }
 
     /// # Errors
-    /// `AclError` when the text is no ACL, or has a newer version.
+    /// `AclError` when the text is not a valid ACL, or has an unknown version.
     pub fn from_text(text: &str) -> Result<Self, AclError> {
         let stored: Stored = serde_json::from_str(text).map_err(|error| AclError::Form(error.to_string()))?;
         if stored.version != VERSION {

@@ -1,4 +1,4 @@
-//! The statements of a policy that apply to a request, to explain a decision. `decide` makes the decision.
+//! Lists the statements of a policy that apply to a request. The list only explains a decision; `decide` makes it.
 
 use crate::caller::{Caller, Context};
 use crate::document::{Effect, Policy};

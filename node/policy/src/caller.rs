@@ -18,18 +18,19 @@ pub struct UserCaller {
     /// The canonical id.
     pub id: String,
     pub name: String,
-    /// The canonical id of its account; its own id if it is an account itself.
+    /// The canonical id of the user's account. It equals `id` if the user is an account itself.
     pub account: String,
     pub tenant: Option<String>,
     /// Has all permissions.
     pub admin: bool,
-    /// Created by its account and not through the admin API, so its name is unique only within the account.
+    /// Whether the user was created by its account and not through the admin API. The name of such a user is unique
+    /// only within the account.
     pub is_member: bool,
     /// The policies of the user and of its groups.
     pub policies: Vec<Arc<Policy>>,
     /// The session policy, which limits what the session may do.
     pub session: Option<Arc<Policy>>,
-    /// The session name, if the caller has assumed a role; `name` is then the role's.
+    /// The session name, if the caller has assumed a role. In that case, `name` is the name of the role.
     pub role_session: Option<String>,
 }
 
@@ -75,7 +76,7 @@ impl Context {
         self.0.entry(key.to_lowercase()).or_default().push(value.into());
     }
 
-    /// Replaces all values of a key by this one.
+    /// Replaces all values of a key with `value`.
     pub fn replace(&mut self, key: &str, value: impl Into<String>) {
         self.0.insert(key.to_lowercase(), vec![value.into()]);
     }
@@ -89,7 +90,7 @@ impl Context {
         self.0.get(&key.to_lowercase()).map(Vec::as_slice)
     }
 
-    /// The value of a key that has exactly one.
+    /// The value of a key. `None` unless the key has exactly one value.
     pub(crate) fn single(&self, key: &str) -> Option<&str> {
         match self.get(key) {
             Some([value]) => Some(value),

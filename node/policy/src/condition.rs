@@ -1,4 +1,4 @@
-//! Conditions: `{"StringLike": {"s3:prefix": ["home/*"]}}`.
+//! Parses and evaluates the conditions of a policy, such as `{"StringLike": {"s3:prefix": ["home/*"]}}`.
 //!
 //! Invariants: all operators and keys must match. Several values of one key are alternatives. A key that is absent from
 //! the request matches only negated operators, `…IfExists`, `ForAllValues:` and `Null`.
@@ -49,7 +49,7 @@ pub(crate) struct Condition {
     negated: bool,
     if_exists: bool,
     quantifier: Quantifier,
-    /// Lower case.
+    /// The condition key, in lower case.
     pub key: String,
     pub values: Vec<String>,
 }
@@ -96,18 +96,20 @@ impl Condition {
         Ok(Self { test, negated, if_exists, quantifier, key: key.to_lowercase(), values })
     }
 
-    /// The address blocks of a condition on addresses; `None` for other conditions.
+    /// The address blocks of an `IpAddress` condition, with `None` in place of each invalid block. Returns `None` for
+    /// all other operators, including `NotIpAddress`.
     pub fn address_blocks(&self) -> Option<Vec<Option<AddressBlock>>> {
         let blocks = || self.values.iter().map(|value| AddressBlock::parse(value)).collect();
         (self.test == Test::Address && !self.negated).then(blocks)
     }
 
-    /// Whether it requires its key to have one of the listed values.
+    /// Whether the condition requires its key to have one of the listed values.
     pub fn is_positive(&self) -> bool {
         !self.negated && !self.if_exists && self.quantifier != Quantifier::ForAll && self.test != Test::Null
     }
 
-    /// `variables`: whether the document's version supports policy variables.
+    /// Whether the request meets the condition. `variables` is true if the document's version supports policy
+    /// variables.
     pub fn holds(&self, context: &Context, variables: bool) -> bool {
         let found = context.get(&self.key);
         if self.test == Test::Null {

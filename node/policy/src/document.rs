@@ -1,4 +1,4 @@
-//! Policy documents: parsed once, and validated like S3 and IAM do.
+//! Parses policy documents, and validates them in the same way as S3 and IAM.
 //!
 //! Invariants: every element of a parsed document is supported; unknown elements are refused, never ignored.
 
@@ -12,12 +12,12 @@ use crate::pattern::matches;
 use crate::principals::{Closeness, Principals, Visitor};
 use crate::values::arn_matches;
 
-/// Longest bucket policy, in bytes (S3).
+/// The maximum size of a document, in bytes. This is S3's limit for bucket policies.
 const DOCUMENT_SIZE_MAX: usize = 20 << 10;
 /// The prefix of S3's ARNs; region and account are empty.
 const S3_ARN: &str = "arn:aws:s3:";
 
-/// Why a document was refused; the texts are S3's where S3 has one.
+/// Why a document was refused. Where S3 has a message for the error, the same message is used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
     #[error("Policies must be valid JSON and the first byte must be '{{'")]
@@ -51,7 +51,7 @@ pub enum PolicyError {
 /// The resource that a document is attached to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DocumentKind<'a> {
-    /// The bucket with this name: the document names principals, and only resources of this bucket.
+    /// The bucket with this name. The document must name principals, and may name only resources of this bucket.
     Bucket(&'a str),
     /// A user, group or session: the document names no principals.
     Identity,
@@ -65,10 +65,10 @@ pub enum Effect {
     Deny,
 }
 
-/// A document.
+/// A parsed policy document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// Whether `${…}` is a variable: since version 2012-10-17.
+    /// Whether `${…}` is a variable. This is true for documents of version 2012-10-17.
     variables: bool,
     pub(crate) statements: Vec<Statement>,
 }
@@ -79,7 +79,7 @@ pub(crate) struct Statement {
     pub id: Option<String>,
     pub effect: Effect,
     pub principals: Option<Rule<Principals>>,
-    /// Lower case.
+    /// The action patterns, in lower case.
     actions: Rule<Vec<String>>,
     resources: Rule<Vec<String>>,
     pub conditions: Vec<Condition>,
@@ -119,7 +119,7 @@ impl Policy {
     }
 
     /// The document's effect on a request: a deny if any statement denies, else an allow if any allows. `visitor` is
-    /// `None` for a document of the caller itself.
+    /// `None` for the caller's own policies and its session policy, which name no principals.
     pub(crate) fn effect(
         &self,
         visitor: Option<Visitor<'_>>,
@@ -143,7 +143,8 @@ impl Policy {
         found
     }
 
-    /// How specifically an allow names a user, for a resource of the account `owner`.
+    /// How specifically the `Allow` statements that apply to the request name `user`. The most specific one counts.
+    /// `owner` is the account that owns the resource.
     pub(crate) fn closeness(
         &self,
         user: &UserCaller,
@@ -169,7 +170,8 @@ impl Policy {
         self.variables
     }
 
-    /// Whether any condition uses a key with this prefix, such as `s3:existingobjecttag/`; lower case.
+    /// Whether any condition uses a key with this prefix, such as `s3:existingobjecttag/`. The prefix must be in lower
+    /// case.
     pub fn mentions(&self, key_prefix: &str) -> bool {
         self.statements.iter().flat_map(|one| &one.conditions).any(|one| one.key.starts_with(key_prefix))
     }
@@ -275,7 +277,7 @@ impl<T> Rule<T> {
 }
 
 /// # Errors
-/// `StatementId` when two statements have the same `Sid`; `Syntax` when a `Sid` is not a text.
+/// `StatementId` when two statements have the same `Sid`; `Syntax` when a `Sid` is not a string.
 fn check_statement_ids(statements: Option<&Value>) -> Result<(), PolicyError> {
     let mut seen = HashSet::new();
     for statement in statements.and_then(Value::as_array).into_iter().flatten() {
@@ -304,7 +306,7 @@ fn rule<'a>(fields: &'a Map<String, Value>, is: &str, is_not: &str) -> Result<Op
     }
 }
 
-/// A text or a list of texts.
+/// Parses a JSON string, or a non-empty array of strings.
 pub(crate) fn texts(value: &Value) -> Result<Vec<String>, PolicyError> {
     match value {
         Value::String(text) => Ok(vec![text.clone()]),
@@ -329,7 +331,7 @@ fn is_action(action: &str, of_bucket: bool) -> bool {
     }
 }
 
-/// Whether a document may name this resource: a bucket policy only its own bucket and objects.
+/// Whether a document may name this resource. A bucket policy may name only its own bucket and the objects in it.
 fn is_resource(resource: &str, kind: DocumentKind<'_>) -> bool {
     let DocumentKind::Bucket(bucket) = kind else { return resource == "*" || resource.starts_with("arn:") };
     if resource == "*" {
@@ -346,8 +348,8 @@ fn path(arn: &str) -> Option<&str> {
     arn.strip_prefix(S3_ARN)?.splitn(3, ':').nth(2)
 }
 
-/// Whether a resource pattern covers a resource. In ARNs of S3 the region and account are ignored; in others a wildcard
-/// does not match a colon.
+/// Whether a resource pattern covers a resource. In S3 ARNs, the region and account are ignored. Other ARNs are
+/// compared part by part (see `arn_matches`).
 fn covers(pattern: &str, resource: &str, variables: Option<&Context>) -> bool {
     if pattern == "*" {
         return true;

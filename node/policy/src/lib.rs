@@ -1,8 +1,9 @@
-//! Access decisions: IAM-style policies, access control lists, ownership controls and public access blocks. Pure: the
-//! gateway passes the caller, the action and the context of the request; the result is allow or deny.
+//! Makes access decisions from IAM-style policies, access control lists, ownership controls and public access blocks.
+//! The crate performs no I/O. The gateway passes the caller, the action and the context of the request, and the result
+//! is allow or deny.
 //!
-//! This crate does not read requests, look up users or know operations: actions, ARNs and condition keys come from the
-//! gateway.
+//! This crate does not parse requests or look up users, and it does not know the S3 operations. The gateway provides
+//! the actions, ARNs and condition keys.
 //!
 //! Invariants: an explicit deny overrides every allow; an element that is not understood never allows; `decide` depends
 //! on its arguments only.

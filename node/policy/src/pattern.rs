@@ -1,4 +1,4 @@
-//! Patterns with `*`, `?` and policy variables such as `${aws:username}`.
+//! Matches patterns that contain `*`, `?` and policy variables such as `${aws:username}`.
 //!
 //! The pattern's parts before the first `*` and after the last `*` are compared character by character. The rest uses
 //! the shift-and algorithm of Baeza-Yates and Gonnet, with a loop at each `*`. Each reachable position in the pattern
@@ -15,7 +15,7 @@ use crate::caller::Context;
 
 const WORD_BITS: usize = 64;
 const ASCII: usize = 128;
-/// Most characters that one character becomes in lower case.
+/// Converting one character to lower case produces at most this many characters.
 const CASE_GROWTH_MAX: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,8 +61,8 @@ pub(crate) fn matches(pattern: &str, text: &str, context: Option<&Context>) -> b
     }
 }
 
-/// Returns a text with its variables replaced; wildcards are literal. `None` when a variable has no value, or when the
-/// result is much longer than the `found` text that it is compared with.
+/// Returns `text` with its variables replaced. `*` and `?` have no special meaning here. Returns `None` when a variable
+/// has no value, or when the result is much longer than the `found` text that it is compared with.
 pub(crate) fn expanded<'a>(text: &'a str, context: Option<&Context>, found: &str) -> Option<Cow<'a, str>> {
     let Some(context) = context.filter(|_| text.contains("${")) else { return Some(Cow::Borrowed(text)) };
     let plain = |token: Token| match token {
@@ -98,7 +98,8 @@ fn match_tokens(mut tokens: impl DoubleEndedIterator<Item = Token> + Clone, text
     false // unreachable: the pattern has a `*`
 }
 
-/// Whether a text contains the tokens in their order; any characters may come before, after and at each `*`.
+/// Whether a text contains the tokens in their order. Any characters may appear before the first token, after the last
+/// token, and in place of each `*`.
 fn search(tokens: impl Iterator<Item = Token>, text: &str) -> bool {
     let mut wanted = Vec::new();
     let mut after_many = vec![0];
@@ -136,7 +137,7 @@ fn search(tokens: impl Iterator<Item = Token>, text: &str) -> bool {
     is_at_end(&reached)
 }
 
-/// For each character, the positions of a pattern that match it, as bits.
+/// Maps each character to a bit set of the positions in the pattern that match it.
 struct Letters {
     words: usize,
     /// One row of `words` words per character. Row 0 is shared by all characters that the pattern does not contain.
@@ -197,7 +198,8 @@ fn tokens(pattern: &str, context: &Context, length_max: usize) -> Option<Vec<Tok
     Some(tokens)
 }
 
-/// `*`, `?`, `$`, a condition key, or `key, 'default'`.
+/// Returns the value of a variable. `name` is the text between the braces: `*`, `?`, `$`, a condition key, or `key,
+/// 'default'`.
 fn variable<'a>(name: &'a str, context: &'a Context) -> Option<&'a str> {
     if let "*" | "?" | "$" = name {
         return Some(name);
@@ -298,7 +300,8 @@ mod tests {
         }
     }
 
-    /// A backtracking algorithm takes a thousand times as long for the first pattern.
+    /// A backtracking algorithm would take a thousand times as long for the `hostile` pattern as for the `harmless`
+    /// one.
     #[test]
     fn hostile_patterns_have_a_bounded_cost() {
         let text = "a".repeat(16 << 10);

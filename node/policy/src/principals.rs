@@ -52,9 +52,9 @@ pub(crate) struct Visitor<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Closeness {
     Account,
-    /// The user, or the role of a session.
+    /// The statement names the role that the caller has assumed.
     Identity,
-    /// The session, the user of a session without a role, or everyone.
+    /// The statement names the session itself, a user that has not assumed a role, or everyone.
     Session,
 }
 
@@ -93,8 +93,9 @@ impl Principals {
         }
     }
 
-    /// Whether a deny with `NotPrincipal` exempts this caller. Naming an account exempts none of its users, because IAM
-    /// policies that exempt one user name both the user and its account.
+    /// Whether a deny with `NotPrincipal` exempts this caller. Naming an account does not exempt its users. In IAM, a
+    /// policy that exempts one user names both the user and its account, and the account's other users must still be
+    /// denied.
     pub fn spare(&self, visitor: Visitor<'_>) -> bool {
         match visitor.caller {
             Caller::User(user) if !user.is_account() => {
@@ -104,7 +105,7 @@ impl Principals {
         }
     }
 
-    /// How specifically these principals name a user; `None` if they do not.
+    /// How specifically these principals name a user; `None` if they do not name it.
     pub fn closeness(&self, user: &UserCaller, owner: &str) -> Option<Closeness> {
         if self.everyone || self.canonical.contains(&user.id) {
             return Some(Closeness::Session);
@@ -114,13 +115,14 @@ impl Principals {
     }
 }
 
-/// An ARN, or an id.
+/// Whether the text can be an ARN or an id: it is not empty, and contains no wildcard or whitespace.
 fn is_principal(text: &str) -> bool {
     !text.is_empty() && !text.contains('*') && !text.contains(char::is_whitespace)
 }
 
-/// How a value of `AWS` names a user: by its account (`arn:aws:iam::ACCOUNT:root` or the bare id), by its own name
-/// (`arn:aws:iam::ACCOUNT:user/NAME`), or by its unique id.
+/// How specifically one value of the `AWS` element names a user. It can name the user by its account
+/// (`arn:aws:iam::ACCOUNT:root` or the bare id), by its own name (`arn:aws:iam::ACCOUNT:user/NAME`), or by its unique
+/// id.
 fn named(principal: &str, user: &UserCaller, owner: &str) -> Option<Closeness> {
     if let Some(rest) = principal.strip_prefix(STS_ARN) {
         let (account, resource) = rest.split_once(':')?;
@@ -137,8 +139,8 @@ fn named(principal: &str, user: &UserCaller, owner: &str) -> Option<Closeness> {
     };
     let (account, resource) = rest.split_once(':')?;
     let belongs = match account {
-        // Names given through the admin API are unique in the cluster, those given by an account are unique only within
-        // that account.
+        // The ARN has no account. A user name that was created through the admin API is unique in the cluster. A name
+        // that an account created is unique only within that account, so it matches only for that account's resources.
         "" => !user.is_member || user.account == owner,
         account => is_account(account, user) || user.tenant.as_deref() == Some(account),
     };
@@ -176,8 +178,8 @@ impl KnownPrincipal {
     /// How stored documents name this principal. A user or role is stored by id, because its name can be reused.
     fn stored(&self) -> String {
         let UserCaller { id, name, .. } = &self.caller;
-        // An account is stored as its id plus its name. This is unambiguous, because none of its users can have the
-        // same name.
+        // An account is stored as its id plus its name. This is unambiguous, because no user of the account can have
+        // the account's name.
         if self.caller.is_account() { format!("{IAM_ARN}{id}:user/{name}") } else { id.clone() }
     }
 }
@@ -185,7 +187,7 @@ impl KnownPrincipal {
 /// Replaces the names in a document by ids, for storage. `owner` is the account that the document belongs to.
 ///
 /// # Errors
-/// A principal that is not in `known`.
+/// Returns the first principal that is not in `known`. Principals of accounts at AWS are accepted unchanged.
 pub fn with_ids(document: &str, known: &[KnownPrincipal], owner: &str) -> Result<String, String> {
     rewritten(document, |kind, principal| {
         let forms = match kind {
@@ -344,7 +346,7 @@ mod tests {
         assert_eq!(with_ids(canonical, &known(), "5f3a"), Err("0".to_owned()));
     }
 
-    /// Any account can choose any name for its users; a name without an account means a user of the bucket's own
+    /// Any account can choose any name for its users, so an ARN without an account refers to a user of the bucket's own
     /// account.
     #[test]
     fn user_arns_without_an_account_refer_to_the_own_account() {

@@ -6,7 +6,7 @@ use crate::condition::Condition;
 use crate::document::{Effect, Policy, Rule, Statement};
 use crate::values::AddressBlock;
 
-/// Condition keys that limit a statement to a fixed group of callers, lower case.
+/// The condition keys that limit a statement to a fixed group of callers. They are in lower case.
 const FIXING_KEYS: [&str; 12] = [
     "aws:principalorgid",
     "aws:principalorgpaths",
@@ -21,7 +21,7 @@ const FIXING_KEYS: [&str; 12] = [
     "aws:username",
     "s3:x-amz-server-side-encryption-aws-kms-key-id",
 ];
-/// Larger address blocks than these count as public.
+/// An address block with a shorter prefix than this counts as public. The first limit is for IPv4, the second for IPv6.
 const SOURCE_PREFIX_BITS_MIN: u32 = 8;
 const SOURCE_V6_PREFIX_BITS_MIN: u32 = 32;
 

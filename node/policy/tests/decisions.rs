@@ -140,13 +140,13 @@ fn arn(resource: &str) -> String {
     }
 }
 
-/// The document that a cell describes.
+/// Builds the policy document that a table cell describes.
 fn document(text: &str, of_bucket: bool) -> String {
     let statements: Vec<Value> = text.split("; ").map(|text| statement(text, of_bucket)).collect();
     json!({ "Version": "2012-10-17", "Statement": statements }).to_string()
 }
 
-/// `allow ACTIONS on RESOURCES to PRINCIPALS if CONDITIONS`
+/// Builds a statement from text of the form `allow ACTIONS on RESOURCES to PRINCIPALS if CONDITIONS`
 fn statement(text: &str, of_bucket: bool) -> Value {
     let (text, conditions) = text.split_once(" if ").unwrap_or((text, ""));
     let (text, principals) = text.split_once(" to ").map_or((text, None), |(text, rest)| (text, Some(rest)));
@@ -175,7 +175,7 @@ fn statement(text: &str, of_bucket: bool) -> Value {
     Value::Object(statement)
 }
 
-/// `OPERATOR KEY=VALUE,VALUE and …`
+/// Builds a `Condition` element from text of the form `OPERATOR KEY=VALUE,VALUE and …`
 fn condition(text: &str) -> Value {
     let mut operators = Map::new();
     for one in text.split(" and ") {

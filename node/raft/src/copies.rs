@@ -1,10 +1,10 @@
-//! Snapshot transfers: copies of a group's state for members that need entries which were trimmed from the log. Also
-//! retains the log for those members.
+//! Tracks snapshot transfers, which are called "copies" here. A member receives a copy of the group's state when it
+//! needs entries that were already trimmed from the log. This module also retains the log for such members.
 //!
-//! A copy is read from one checkpoint, in parts (`snapshot`). The sender keeps the checkpoint, and the receiver keeps
-//! the parts that it has received, so a copy resumes after a broken link. Entries after the checkpoint stay in the log
-//! until the member has them. The leader also requests the other voters to keep these entries, in case one of them
-//! becomes the next leader.
+//! A copy is read in parts from one checkpoint, which is a point-in-time view of the state (see `snapshot`). The sender
+//! keeps the checkpoint, and the receiver keeps the parts that it has received, so a copy resumes after a broken link.
+//! Entries after the checkpoint stay in the log until the member has them. The leader also requests the other voters to
+//! keep these entries, in case one of them becomes the next leader.
 //!
 //! Invariants: a group sends one checkpoint and receives one copy at a time. A copy that is idle for `IDLE_MAX` is
 //! dropped, because a checkpoint pins the overwritten rows of all groups on disk. A part's rows are used only after its
@@ -35,12 +35,13 @@ pub(crate) struct Checkpoint {
     pub meta: SnapshotMeta,
 }
 
-/// The copies of one group.
+/// The snapshot transfers of one group that are in progress on this node.
 #[derive(Default)]
 pub(crate) struct Copies {
     outgoing: Mutex<Option<Outgoing>>,
     incoming: Mutex<Option<Incoming>>,
-    /// The leader's request to keep the log: the last entry that no member needs, and when the request arrived.
+    /// The leader's request to keep the log (the "log hold"). It consists of the index after which entries must be
+    /// kept, and the time when the request arrived.
     hold: Mutex<Option<(u64, Instant)>>,
     /// Notified when a copy begins, or when the leader requests this voter to keep its log.
     pub changed: Notify,
@@ -90,7 +91,7 @@ impl Copies {
         }
     }
 
-    /// The last key that a member has received of its copy.
+    /// The last key that a member has received in the copy that is in progress.
     pub fn last_key(&self, member: u64) -> Option<Bytes> {
         self.outgoing.lock().as_ref()?.members.get(&member).cloned()
     }
@@ -116,7 +117,8 @@ impl Copies {
             return Err(SnapshotError::Checksum);
         }
         let mut incoming = self.incoming.lock();
-        // The rows of another checkpoint are dropped first: a group has one installation at a time.
+        // If the rows received so far belong to another checkpoint, drop them first. A group can have only one
+        // installation at a time.
         let known = incoming.take().filter(|known| known.checkpoint == part.checkpoint);
         let mut copy = match known {
             Some(known) => known,
@@ -146,7 +148,7 @@ impl Copies {
         self.changed.notify_one();
     }
 
-    /// The last entry that no member needs any more; `None` if no member is known to need entries.
+    /// The index after which log entries must be kept for a copy. `None` if no member is known to need entries.
     pub fn needed_behind(&self) -> Option<u64> {
         let held = self.hold.lock().map(|(index, _)| index);
         let sent = self.checkpoint().map(|checkpoint| checkpoint.meta.last_log_id.map_or(0, |last| last.index));

@@ -21,24 +21,24 @@ pub enum RaftError {
     Store(#[from] StoreError),
 }
 
-/// Why a proposal has no reply.
+/// Why a proposal did not return the state machine's response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ProposeError {
-    /// Not proposed, and never will be.
+    /// This node is not the leader. The command was not proposed, and will never take effect.
     #[error("this node does not lead; leader: {leader:?}")]
     NotLeader { leader: Option<NodeId> },
-    /// Not proposed: too many proposals of the group wait.
+    /// The command was not proposed, because the group's queue of proposals is full.
     #[error("too many proposals wait")]
     Busy,
     /// The entry may be in the log and may still commit: retry only under its request id (retry-under-request-id).
     #[error("outcome of the proposal is unknown")]
     Unknown,
-    /// Not proposed: the group is stopped here.
+    /// The command was not proposed, because the group has stopped on this node.
     #[error("group is stopped")]
     Stopped,
 }
 
-/// Why a read can't be linearizable here.
+/// Why this node can't serve a linearizable read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("this node does not lead; leader: {leader:?}")]
@@ -55,10 +55,10 @@ pub enum ReadError {
 /// Why a forwarded request got no reply from the group's leader.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
-    /// Not sent: no leader of the group is known.
+    /// The request was not sent, because no leader of the group is known.
     #[error("no leader of the group is known")]
     NoLeader,
-    /// It may have been received, and may still be executed (retry-under-request-id).
+    /// The request may have been received, and may still be executed (retry-under-request-id).
     #[error("node {node} did not reply: {reason}")]
     Unknown { node: NodeId, reason: String },
 }

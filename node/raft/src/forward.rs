@@ -1,7 +1,9 @@
-//! Requests that one node forwards to the leader of a group: the codec of their bodies, and their handler there.
+//! Defines how requests are encoded when a node forwards them to the leader of a group, and how the leader handles
+//! them.
 //!
 //! The bodies are opaque here. They belong to the group's owner, which is the crate that uses the group. This crate
-//! can't propose a forwarded request itself, because the owner must first stamp it on the leader.
+//! can't propose a forwarded request itself, because the owner must first assign it a stamp (a timestamp), and does
+//! that on the leader.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -16,17 +18,17 @@ pub trait ForwardHandler: Send + Sync + 'static {
     /// Returns the encoded reply. If the owner refuses the request, the refusal is encoded in the reply too.
     ///
     /// # Errors
-    /// Why a body can't be decoded.
+    /// Returns the reason if the body can't be decoded.
     async fn handle(&self, body: Bytes) -> Result<Bytes, String>;
 }
 
-/// A body with its version in front.
+/// Encodes a message as a body that begins with a version byte.
 pub fn encode_forwarded<T: Serialize>(message: &T) -> Bytes {
     encode_body(message)
 }
 
 /// # Errors
-/// Why the bytes are invalid.
+/// Returns the reason if the body can't be decoded.
 pub fn decode_forwarded<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     decode_body(body).map_err(|error| error.to_string())
 }

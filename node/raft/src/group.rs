@@ -79,13 +79,14 @@ impl Group {
     /// Returns once everything that was committed before this call is visible in `view()`.
     ///
     /// # Errors
-    /// `NotLeader` with the node that leads; `NoQuorum` after the longest election time.
+    /// `NotLeader`, which names the leader if it is known. `NoQuorum` if no quorum confirms the leadership within the
+    /// maximum election timeout.
     pub async fn read_index(&self) -> Result<(), ReadError> {
         linearizable(&self.inner.raft).await
     }
 
-    /// Confirms that this node leads, and returns the index that a replica must have applied to be read: everything
-    /// that was committed before this call lies at or below it.
+    /// Confirms that this node leads, and returns a read index. Every entry that was committed before this call is at
+    /// or below that index. A replica may serve the read once it has applied the index.
     ///
     /// # Errors
     /// As `read_index`.
@@ -93,18 +94,18 @@ impl Group {
         confirm(&self.inner.raft).await
     }
 
-    /// The reason if this node's disk has failed (failed-sync-is-final). The node then accepts no proposal, and its
-    /// state must not be read.
+    /// Returns the error message if this node's disk has failed (failed-sync-is-final). The node then accepts no
+    /// proposal, and its state must not be read.
     pub fn disk_failure(&self) -> Option<String> {
         self.inner.store.check().err().map(|error| error.to_string())
     }
 
-    /// What the disk of this node has room for.
+    /// Which kinds of writes still fit on this node's disk.
     pub fn room(&self) -> Room {
         self.inner.store.room()
     }
 
-    /// The applied state as of now; linearizable only after `read_index`.
+    /// The current applied state. Reading it is linearizable only after `read_index`.
     pub fn view(&self) -> GroupView {
         self.inner.store.view(self.inner.id)
     }
@@ -122,7 +123,8 @@ impl Group {
         member_changes::progress(*id, raft, members, copies, store)
     }
 
-    /// Whether no other node has any data of the group. The result is valid only while this node leads the group.
+    /// Whether this is the only node that has data of the group. The result is valid only while this node leads the
+    /// group.
     pub(crate) fn is_alone(&self) -> bool {
         self.inner.members.is_alone()
     }
@@ -174,8 +176,8 @@ enum State {
     Refused(ProposeError),
 }
 
-/// The outcome of a proposal: the machine's response once it is committed and applied here. Dropping it does not cancel
-/// the proposal.
+/// A future for the outcome of a proposal. It yields the state machine's response once the entry is committed and
+/// applied on this node. Dropping the future does not cancel the proposal.
 pub struct ProposalReceiver {
     state: State,
 }
@@ -193,8 +195,8 @@ impl Future for ProposalReceiver {
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(ProposeError::NotLeader { leader: leader(&forward) })
             }
-            // The entry was discarded for another leader's log, and may still commit through that leader. Or there is
-            // no reply at all, because the group stopped before it handled the proposal.
+            // Either another leader's log has replaced the entry here, and the entry may still commit through another
+            // node. Or the group stopped before it replied.
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
         })
     }

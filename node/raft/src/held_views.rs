@@ -1,8 +1,9 @@
 //! Snapshots of a group's state ("views") that this node pins for readers on nodes without a replica.
 //!
 //! Invariants: at most `VIEWS_HELD_MAX` states are pinned. Pinning a state releases those that were not used for
-//! `VIEW_AGE_MAX`. At the limit it evicts the oldest, so that readers that never close their views can't block others.
-//! A pinned state keeps the store from dropping overwritten rows, which is why both limits are small.
+//! `VIEW_AGE_MAX`. At the limit it also evicts the least recently used state, so that readers that never close their
+//! views can't block others. A pinned state keeps the store from dropping overwritten rows, which is why both limits
+//! are small.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,9 +12,9 @@ use meridian_store::GroupView;
 use meridian_types::NodeId;
 use parking_lot::Mutex;
 
-/// Pinned states of all readers together.
+/// The maximum number of pinned states, for all readers together.
 const VIEWS_HELD_MAX: usize = 1024;
-/// How long a state without readers stays pinned.
+/// How long a state stays pinned after its last use.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]

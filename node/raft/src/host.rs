@@ -1,4 +1,4 @@
-//! The raft groups of one node: starts them, finds them for peers' messages, stops them.
+//! Starts and stops the raft groups of one node, and finds the group that a message from a peer is addressed to.
 //!
 //! Invariants: a group runs at most once on a node. A group with a log or a vote is never bootstrapped again. A
 //! replica's rows are deleted only after the group has committed a membership without this node. After `shutdown`, no
@@ -42,7 +42,7 @@ use crate::types::Raft;
 
 /// The most proposals that may be queued for one group.
 const PROPOSALS_QUEUED_MAX: u64 = 8192;
-/// Entries in one message to a follower; its bytes are limited by the log's reader.
+/// The maximum number of entries in one message to a follower. `LogStore` limits the size of the message in bytes.
 const ENTRIES_IN_MESSAGE_MAX: u64 = 512;
 /// How long a stopping group may take to release the store.
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -65,16 +65,17 @@ pub struct HostConfig {
     pub members: Option<Members>,
     /// Whether this node is one of the first nodes of a new datacenter. Only then does `start_group` bootstrap a group.
     pub founds_groups: bool,
-    /// How often a leader sends heartbeats to its followers, ms. Also the deadline of a message.
+    /// How often a leader sends heartbeats to its followers, in milliseconds. This is also the deadline of a heartbeat.
     pub heartbeat_ms: u64,
-    /// A follower that receives nothing for a random time between these two starts an election, ms.
+    /// A follower starts an election if it receives nothing for a random time between `election_ms_min` and
+    /// `election_ms_max` milliseconds.
     pub election_ms_min: u64,
     pub election_ms_max: u64,
-    /// The log is trimmed when this many entries have been appended since the last time.
+    /// The log is trimmed when this many entries have been appended since the last trim.
     pub log_entries_max: u64,
     /// The number of applied entries that a trim keeps for slightly lagging followers.
     pub log_entries_kept: u64,
-    /// The log is trimmed early when this many bytes have been appended since the last time.
+    /// The log is trimmed early when this many bytes have been appended since the last trim.
     pub log_bytes_max: u64,
 }
 
@@ -105,10 +106,11 @@ impl HostConfig {
             max_payload_entries: ENTRIES_IN_MESSAGE_MAX,
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
             enable_pre_vote: Some(true),
-            // The applied state is not synced, so a restarted leader may have lost its applied position. It must first
-            // win a new term and apply an entry of that term before it serves (stamps-only-rise).
+            // The applied state is not synced, so after a restart a leader's state may be missing entries that it had
+            // applied. It must therefore win a new term and apply an entry of that term before it serves
+            // (stamps-only-rise).
             enable_leader_restore: Some(false),
-            // rollback-detected: a log that went back in time is an error.
+            // rollback-detected: it is an error if a follower's log has lost entries that the follower acknowledged.
             allow_log_reversion: Some(false),
             backoff: BACKOFF.to_owned(),
             ..Config::default()
@@ -127,9 +129,11 @@ pub struct RaftHost {
     /// hold groups of this host.
     handlers: Mutex<BTreeMap<GroupId, Weak<dyn ForwardHandler>>>,
     pub(crate) views: HeldViews,
-    /// Set while this node can't stamp writes: it declines the leadership that another voter offers.
+    /// Set while this node can't assign timestamps (stamps) to writes. It then declines the leadership that another
+    /// voter offers.
     declines_leads: AtomicBool,
-    /// Set when the node learns, before it starts any group, that its datacenter has been founded.
+    /// Set when the node learns, before it starts any group, that the groups of its datacenter have already been
+    /// bootstrapped.
     is_founded: AtomicBool,
 }
 
@@ -165,7 +169,7 @@ impl Running {
     }
 }
 
-/// Where a group comes from.
+/// Whether this node founds a group or joins an existing one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
     /// This node is one of its first members.
@@ -173,8 +177,8 @@ enum Origin {
     Joined,
 }
 
-/// A group's entry in the map while the group is being started or deleted. It is released at the end unless the group
-/// is running.
+/// A group's entry in the map while the group is being started or deleted. Dropping the reservation removes the entry,
+/// unless the group is running by then.
 struct Reservation<'h> {
     host: &'h RaftHost,
     group: GroupId,
@@ -215,17 +219,19 @@ impl RaftHost {
         self.config.founds_groups && !self.is_founded.load(Ordering::Relaxed)
     }
 
-    /// The datacenter has been founded: groups that are new here are joined, and never bootstrapped.
+    /// Records that the datacenter has already been founded. From now on, this node joins the groups that it does not
+    /// have yet, and never bootstraps them.
     pub fn set_founded(&self) {
         self.is_founded.store(true, Ordering::Relaxed);
     }
 
-    /// How a group is reached from here; `here` is the replica of this node, if it has one.
+    /// Returns a route to the group from this node. `here` is the replica of this node, if it has one.
     pub fn route(&self, group: GroupId, members: GroupMembers, here: Option<Group>) -> Route {
         Route::new(self.config.local, group, members, self.channels.clone(), here)
     }
 
-    /// From now on requests that other nodes forward for `group` are handled by `handler`, as long as it exists.
+    /// From now on requests that other nodes forward for `group` are handled by `handler`, until the handler is
+    /// dropped.
     pub fn handle_forwarded(&self, group: GroupId, handler: &Arc<dyn ForwardHandler>) {
         self.handlers.lock().insert(group, Arc::downgrade(handler));
     }
@@ -234,12 +240,12 @@ impl RaftHost {
         self.handlers.lock().get(&group)?.upgrade()
     }
 
-    /// Starts a group: bootstraps an empty one with `members`, else restarts it from its stored state. Every member
-    /// must be given the same `members`. Learners join as soon as the leader has added them. Returns before any node
-    /// leads.
+    /// Starts a group. If the group has stored state on this node, it restarts from that state. Otherwise it is
+    /// bootstrapped with `members`. Every member must be given the same `members`. Learners join as soon as the leader
+    /// has added them. The call does not wait for a leader to be elected.
     ///
-    /// A replica that is restarted changes no members before `Group::change_members`. If this node founds no groups,
-    /// the call is equivalent to `join_group`.
+    /// A restarted replica begins no membership change until `Group::change_members` is called. If `founds_groups` is
+    /// false, the call is equivalent to `join_group`.
     ///
     /// # Errors
     /// `NotAMember`, `Running`, `Config`, `Stopped`; `Store` and `Start` when the stored state cannot be read.
@@ -261,8 +267,8 @@ impl RaftHost {
     }
 
     /// Starts the replica of a group that other nodes have founded. The replica uses its stored state, or starts empty
-    /// and waits until the leader adds this node. It never bootstraps. `members` may leave out this node: then the
-    /// replica takes part until the group has changed.
+    /// and waits until the leader adds this node. It never bootstraps. `members` need not include this node. In that
+    /// case, the replica takes part in the group until the membership change removes it.
     ///
     /// # Errors
     /// As `start_group`.
@@ -429,8 +435,8 @@ impl RaftHost {
         !self.declines_leads.load(Ordering::Relaxed)
     }
 
-    /// Stops all groups, permanently. Proposals without a reply end as `Unknown`. When it returns, only the host itself
-    /// and `Group`s and views that are still alive hold the store.
+    /// Stops all groups, permanently. Proposals without a reply end as `Unknown`. After the call, the store is held
+    /// only by the host itself, and by `Group`s and views that have not been dropped.
     pub async fn shutdown(&self) {
         self.views.clear();
         let running = {
@@ -443,7 +449,8 @@ impl RaftHost {
         futures::future::join_all(stops).await;
     }
 
-    /// The sender of a raft message, as the message and the certificate name it (identity-by-certificate).
+    /// Returns the sender of a raft message, after checking that the message is for this node and that the certificate
+    /// belongs to the sender (identity-by-certificate).
     pub(crate) fn check(
         &self,
         shown: &PeerCertificates,

@@ -15,9 +15,10 @@ use crate::types::{Raft, TypeConfig};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
     pub leader: Option<NodeId>,
-    /// Raised by each election; at most one node leads in a term.
+    /// Each election increases the term. At most one node leads in a term.
     pub term: u64,
-    /// This node leads, and its own term's first entry is applied: only then may it stamp (stamps-only-rise).
+    /// Whether this node leads and has applied the first entry of its own term. Only then may it assign timestamps
+    /// (stamps) to writes (stamps-only-rise).
     pub serving: bool,
 }
 
@@ -32,7 +33,7 @@ impl Leadership {
     }
 }
 
-/// Follows a group until it stops. Wakes only when something changed.
+/// Publishes the leadership of a group until the group stops. The task wakes only when something has changed.
 ///
 /// It also stops the ticks of a group whose only member is this node. No other node can lead or follow, so the group
 /// needs no timer, and an idle process with many such groups does not wake.

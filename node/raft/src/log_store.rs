@@ -1,16 +1,17 @@
 //! A group's raft log, its vote, and its committed and purged positions, in the store's log column.
 //!
 //! Invariants:
-//! - An append returns when its entries can be read and calls back when they are durable; all groups of the node
-//!   share one sync (`Store::sync`).
+//! - An append returns as soon as its entries can be read. It invokes its callback when they are durable. All groups of
+//!   the node share one sync (`Store::sync`).
 //! - The vote is durable when `save_vote` returns.
-//! - The log has no hole: entries are removed from its start in one batch with the purged position, or from its end.
+//! - The log has no gaps, because entries are removed only from its start or its end. A removal from the start updates
+//!   the purged position in the same batch.
 //! - Entries that are read back immediately to be applied come from memory (`recent`). The log's only writer updates
 //!   this cache right after each write.
 //! - The committed position is written with the next append. It need not be exact, because a restart continues from the
 //!   applied position, and a separate write would delay every proposal.
-//! - Rows are removed one by one, so that reads meet no RocksDB range tombstone. Only a large removal, as in a
-//!   follower that got a snapshot, uses a range delete.
+//! - Rows are removed one by one, so that reads do not have to process RocksDB range tombstones. Only a large removal,
+//!   as in a follower that got a snapshot, uses a range delete.
 
 use std::convert::Infallible;
 use std::fmt::Debug;
@@ -35,8 +36,8 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// If more entries than this are removed, one range tombstone is used instead of single deletes.
 const SINGLE_DELETES_MAX: u64 = 8192;
-/// Entries are read for a peer until they reach this many bytes, but at least one is read. The limit is small, because
-/// on a slow link heartbeats queue behind the entries.
+/// The size limit of the entries in one message to a peer, in bytes. The entry that crosses the limit is included, so a
+/// message has at least one entry. The limit is small, because on a slow link heartbeats queue behind the entries.
 const REPLICATION_BYTES_MAX: usize = 512 << 10;
 
 /// The log of one group. Cheap to clone: readers are clones.
@@ -52,7 +53,8 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// `hold` is dropped with the last reader, so that a host knows when the store is free.
+    /// `hold` is dropped together with the last clone of this log. The `RaftHost` then knows that the log no longer
+    /// uses the store.
     pub(crate) fn new(store: Store, group: GroupId, size: Arc<LogSize>, hold: mpsc::Sender<Infallible>) -> Self {
         Self { store, group, size, recent: Arc::default(), committed: None, _hold: hold }
     }
@@ -89,7 +91,7 @@ impl LogStore {
         Ok(last.transpose().map_err(io_error)?.map(|entry| entry.log_id))
     }
 
-    /// The entries in `[start, end)`, cut where their bytes reach `bytes_max`.
+    /// The entries in `[start, end)`. The result ends early with the entry at which the total size reaches `bytes_max`.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if let Some(mut entries) = self.recent.lock().get(start, end) {
             cut(&mut entries, bytes_max);
@@ -130,7 +132,7 @@ impl LogStore {
     }
 }
 
-/// Cuts entries where their bytes reach `bytes_max`; one always stays.
+/// Truncates the list after the entry at which the total size reaches `bytes_max`. The first entry is always kept.
 fn cut(entries: &mut Vec<Entry>, bytes_max: usize) {
     let mut bytes = 0;
     let reaches = |entry: &Entry| {

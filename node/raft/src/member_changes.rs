@@ -1,12 +1,13 @@
 //! Changes the members of a group while it runs.
 //!
 //! Each replica knows the target members, and the leader changes the group to match. It adds new nodes as learners, and
-//! waits until future voters have caught up. It then changes the voters by joint consensus. If it has lost its own
-//! vote, it transfers leadership. Finally it removes the nodes that left. Each step is derived from the group's current
-//! members, so the next leader can continue after a crash, even during a joint change. Proposals continue meanwhile.
+//! waits until future voters have caught up. It then changes the voters by joint consensus. If the leader itself is no
+//! longer a voter, it transfers leadership. Finally it removes the nodes that left. Each step is derived from the
+//! group's current members, so the next leader can continue after a crash, even during a joint change. Proposals
+//! continue meanwhile.
 //!
-//! Invariants: a node gets a vote only when it has all but the last few entries. A restarted replica begins no change
-//! until it is given the target members again, because the members that it was started with may be outdated.
+//! Invariants: a node becomes a voter only when it has all but the last few entries. A restarted replica begins no
+//! change until it is given the target members again, because the members that it was started with may be outdated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +36,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberChange {
     pub joining: Vec<JoiningReplica>,
-    /// Nodes that lose their vote or their replica.
+    /// The voters that become learners, and the nodes that leave the group.
     pub leaving: Vec<NodeId>,
 }
 
@@ -43,9 +44,9 @@ pub struct MemberChange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JoiningReplica {
     pub node: NodeId,
-    /// While the state is copied: the part that has arrived, estimated.
+    /// While the replica receives a snapshot, this is the estimated percentage that has arrived.
     pub copied_percent: Option<u8>,
-    /// Log entries that it does not have yet. `None` before it has responded.
+    /// The number of log entries that the replica is missing. `None` until the replica has responded.
     pub entries_behind: Option<u64>,
 }
 
@@ -97,7 +98,7 @@ impl MemberPlan {
 /// The members that a group has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Members {
-    /// One set, or two during a joint change.
+    /// One set of voters, or two sets during a joint change.
     voters: Vec<BTreeSet<u64>>,
     /// Voters and learners.
     nodes: BTreeSet<u64>,
@@ -111,7 +112,7 @@ impl From<&Membership> for Members {
 }
 
 impl Members {
-    /// Whether nothing is left to change.
+    /// Whether the group has exactly the voters and learners in `wanted`.
     pub(crate) fn are(&self, wanted: &GroupMembers) -> bool {
         self.voters == [ids(wanted.voters())] && self.nodes == ids(wanted.voters().union(wanted.learners()))
     }
@@ -159,7 +160,7 @@ fn next_step(present: &Members, own: u64, wanted: &GroupMembers) -> Option<Step>
     (!surplus.is_empty()).then_some(Step::Remove(surplus))
 }
 
-/// Brings the group to the members that it should have, whenever this node leads. Ends with the group.
+/// Changes the group to its target members whenever this node leads. Returns when the group stops.
 pub(crate) async fn run(
     (group, own): (GroupId, NodeId),
     raft: Raft,
@@ -179,7 +180,8 @@ pub(crate) async fn run(
             Some(Step::EndJointChange) => Some(Step::EndJointChange),
             step => step.filter(|_| is_current),
         };
-        // Set before the step, so that it is false by the time another node receives any data of the group.
+        // Update `is_alone` before the step, so that it is false by the time another node receives any data of the
+        // group.
         plan.is_alone.store(step.is_none() && present.nodes == BTreeSet::from([own]), Ordering::Release);
         let Some(step) = step else {
             let deposed = async { leadership.wait_for(|leadership| !leadership.serving).await.is_ok() };
@@ -225,11 +227,12 @@ async fn perform(
             return transferred.ok().flatten().map(drop).ok_or_else(|| "no voter accepts leadership".to_owned());
         }
     };
-    // Nodes that lose their vote stay learners until they are removed, so that they learn of the change.
+    // Former voters stay learners until they are removed, so that they learn of the change.
     raft.change_membership(change, true).await.map(drop).map_err(|error| error.to_string())
 }
 
-/// Returns true once all nodes have all but a few entries of the log, and false when another node leads.
+/// Returns true once each of `nodes` has responded recently and is missing at most `BEHIND_MAX` log entries. Returns
+/// false if this node no longer leads.
 async fn caught_up(raft: &Raft, nodes: &BTreeSet<u64>, heartbeat: Duration) -> bool {
     loop {
         let behind = {
@@ -259,8 +262,8 @@ fn entries_behind(metrics: &RaftMetrics<TypeConfig>, node: u64) -> Option<u64> {
     Some(metrics.last_log_index.unwrap_or(0).saturating_sub(matched.index))
 }
 
-/// The members that the group had at a moment after the call. `None` if this node does not lead it, or while a change
-/// is not committed.
+/// The committed members of the group, as of some moment during the call. `None` if this node does not lead the group,
+/// or while a membership change is not committed yet.
 pub(crate) async fn committed_members(raft: &Raft) -> Option<CommittedMembers> {
     let committed = confirm(raft).await.ok()?;
     let members = raft.with_raft_state(move |state| {
@@ -316,7 +319,8 @@ mod tests {
         GroupMembers::from(voters).with_learners(learners.iter().copied().map(NodeId))
     }
 
-    /// The steps from one set of voters to `wanted`, and the members that the group has at the end.
+    /// Returns the steps that lead from `voters` and `learners` to `wanted`. Checks that the group has the wanted
+    /// members at the end.
     fn steps(own: u64, voters: &[u64], learners: &[u64], wanted: &GroupMembers) -> Vec<Step> {
         let nodes = voters.iter().chain(learners).copied().collect();
         let mut present = Members { voters: vec![voters.iter().copied().collect()], nodes };

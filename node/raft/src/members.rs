@@ -16,7 +16,8 @@ pub struct GroupMembers {
 }
 
 impl GroupMembers {
-    /// The voters, of which `first` bootstraps the group and leads it when it can, so that leaders can be spread.
+    /// Creates members that are all voters. `first` bootstraps the group and leads it when it can. Choosing a different
+    /// `first` for each group spreads the leaders over the nodes.
     ///
     /// # Panics
     /// When `first` is not a voter.
@@ -68,7 +69,7 @@ impl From<&GroupPlan> for GroupMembers {
 }
 
 impl From<BTreeSet<NodeId>> for GroupMembers {
-    /// Voters only; the smallest id is the first leader.
+    /// All nodes are voters. The one with the smallest id is the preferred leader (`first`).
     fn from(voters: BTreeSet<NodeId>) -> Self {
         let first = *voters.first().expect("a group has a voter");
         Self::new(voters, first)

@@ -38,19 +38,19 @@ use crate::snapshot::{Rows, SnapshotData, SnapshotHead, checksum, read_rows};
 use crate::types::{TypeConfig, Vote};
 
 const BODY_VERSION: u8 = 1;
-/// A follower may need this long to write entries to its disk; an earlier timeout would only send them again.
-/// Heartbeats keep openraft's own, shorter deadline.
+/// The base deadline of a message with entries. A follower may need this long to write them to its disk, and an earlier
+/// timeout would only cause them to be sent again. Heartbeats keep openraft's own, shorter deadline.
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 /// The slowest link over which a message with entries still arrives in time: 50 KB/s.
 const LINK_BYTES_PER_MS_MIN: u64 = 50;
-/// Bytes of rows in the first part of a copy. The row that crosses the limit is sent whole. Parts grow while each takes
-/// less than `PART_TIME_MIN`, and shrink when one takes more than `PART_TIME_MAX`, because heartbeats wait behind them
-/// on a slow link.
+/// The target size of the first part of a snapshot transfer, in bytes. The row that crosses the limit is sent whole.
+/// Parts grow while each takes less than `PART_TIME_MIN`, and shrink when one takes more than `PART_TIME_MAX`, because
+/// heartbeats wait behind them on a slow link.
 const PART_SIZE_FIRST: usize = 256 << 10;
 const PART_SIZES: RangeInclusive<usize> = 64 << 10..=4 << 20;
 const PART_TIME_MIN: Duration = Duration::from_millis(200);
 const PART_TIME_MAX: Duration = Duration::from_secs(1);
-/// The deadline of one part. Below the channel's own limit on calls.
+/// The deadline of one part. It is shorter than the channel's own timeout for calls.
 const PART_DEADLINE: Duration = Duration::from_secs(100);
 
 pub(crate) fn encode_body<T: Serialize>(message: &T) -> Bytes {
@@ -80,7 +80,7 @@ pub(crate) struct CommittedMembers {
     pub committed: u64,
 }
 
-/// The members of one group as seen from this node.
+/// Sends messages from this node to the other members of one group.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub local: LocalNode,
@@ -122,14 +122,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// One other member. Holds no connection: the channel is looked up for each message, because the address of a peer may
-/// change.
+/// Sends messages to one other member. Despite its name, it holds no connection. The channel is looked up for each
+/// message, because the address of a peer may change.
 pub(crate) struct Connection {
     network: Network,
     target: u64,
 }
 
-/// A call that failed, before it is known which error type openraft wants.
+/// Why a call failed. It is converted later to the error type that openraft expects for that call.
 enum CallError {
     NoAddress,
     Status(Status),
@@ -164,8 +164,8 @@ impl Connection {
         decode_body(&reply.body).map_err(CallError::Body)
     }
 
-    /// Whether the member would accept the leadership. A member of an older release does not know this request, and
-    /// accepts.
+    /// Whether the member would accept the leadership. A member that runs an older release does not know this request
+    /// and responds with `InvalidArgument`. That counts as acceptance.
     async fn takes_lead(&self, deadline: Duration) -> bool {
         match self.exchange::<(), ()>(MessageKind::TakesLead, &(), deadline).await {
             Ok(()) => true,

@@ -1,6 +1,6 @@
 //! Chooses the leader of a group. The first voter, called `home` here, is preferred, so that leaders are spread over
-//! the nodes again after a restart. When this node stops or loses its vote, another voter takes over, so that writes
-//! need not wait for an election timeout.
+//! the nodes again after a restart. When this node stops or is no longer a voter, another voter takes over, so that
+//! writes need not wait for an election timeout.
 //!
 //! openraft performs the transfer: the leader stops accepting proposals and informs the voters, and the chosen voter
 //! starts an election at once. If that voter fails in between, an ordinary election follows. Membership changes are in
@@ -26,22 +26,22 @@ use crate::types::{Raft, TypeConfig};
 /// leadership. The delay is needed because a node that has just restarted is still busy.
 const LOOKS: u32 = 20;
 /// The limit of the backoff. Each failed transfer costs the group an election. So if the home did not become the
-/// leader, or soon lost leadership again, the number of checks before the next attempt doubles, up to this limit. It is
-/// reset once the home has led for this many heartbeats.
+/// leader, or soon lost leadership again, the number of checks before the next attempt doubles, up to this limit. The
+/// number is reset once this many heartbeats have passed since the last attempt.
 const LOOKS_MAX: u32 = 1000;
 /// How many entries the successor may lag; openraft sends them before it transfers the lead.
 pub(crate) const BEHIND_MAX: u64 = 256;
 /// A voter replied recently if it did so within this many heartbeats.
 pub(crate) const HEARTBEATS_FRESH: u32 = 3;
-/// A transfer that did not succeed within this many heartbeats is checked again.
+/// If a transfer to the preferred leader has not succeeded within this many heartbeats, the checks start again.
 const HEARTBEATS_TAKEN: u32 = 8;
-/// When a node stops, a successor that does not lead within this many heartbeats is replaced by the next.
+/// If the chosen successor does not lead within this many heartbeats, `hand_over` tries the next voter.
 const HEARTBEATS_HEIR: u32 = 3;
 /// The longest that a node waits for another one to take over leadership.
 pub(crate) const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
-/// Transfers the leadership of a group to the node that should have it, whenever this node leads and the preferred node
-/// keeps up and would accept it. Ends with the group.
+/// Transfers the leadership of a group to its preferred leader, whenever this node leads and the preferred leader keeps
+/// up and would accept it. Returns when the group stops.
 pub(crate) async fn restore_preferred_leader(
     group: GroupId,
     raft: Raft,
@@ -95,8 +95,9 @@ pub(crate) async fn restore_preferred_leader(
 }
 
 /// Transfers the leadership of a group from this node to another voter: to `home` if it keeps up, otherwise to the
-/// voter with the longest log. If a voter does not accept it, the next one is tried. A voter that responds and is only
-/// behind is given time to catch up. Returns the new leader, or None without one; the caller limits the time.
+/// voter with the longest log. If a voter does not accept it, the next one is tried. If all voters that respond are
+/// behind, the function waits for one to catch up. Returns the new leader, or `None` if no voter took over. The caller
+/// must set a timeout.
 pub(crate) async fn hand_over(
     raft: &Raft,
     home: NodeId,
@@ -123,7 +124,8 @@ pub(crate) async fn hand_over(
             if !requested.is_empty() || heirs.behind.is_empty() {
                 return None;
             }
-            // Wake up after a heartbeat too: a reply becomes stale without any change of the metrics.
+            // Also wake up after one heartbeat. A voter's last reply can become too old without any change of the
+            // metrics.
             let _ = tokio::time::timeout(heartbeat, metrics.changed()).await;
             continue;
         };
@@ -141,7 +143,7 @@ async fn led_elsewhere(leadership: &mut watch::Receiver<Leadership>, own: NodeId
     led.ok()?.leader
 }
 
-/// The other voters that keep up.
+/// The other voters that keep up: they have replied recently and are at most `BEHIND_MAX` entries behind.
 pub(crate) fn keeping_up(raft: &Raft, heartbeat: Duration) -> Vec<NodeId> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -178,8 +180,8 @@ impl Heirs {
         heirs
     }
 
-    /// Chooses the home, which would get the leadership later anyway. Otherwise chooses the voter with the longest log,
-    /// and the smaller id on a tie. Nodes that were tried already are skipped.
+    /// Chooses the home if it is ready, because it would get the leadership later anyway. Otherwise chooses the voter
+    /// with the longest log, and the smaller id on a tie. Nodes that were tried already are skipped.
     fn choose(&self, home: NodeId, requested: &[NodeId]) -> Option<NodeId> {
         let left = self.ready.iter().filter(|(_, node)| !requested.contains(node));
         left.max_by_key(|(index, node)| (*node == home, *index, std::cmp::Reverse(*node))).map(|(_, node)| *node)

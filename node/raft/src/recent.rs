@@ -12,12 +12,12 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// The most cached entries. This is more than one group has in flight.
+/// The maximum number of cached entries. This is more than one group has in flight.
 const ENTRIES_MAX: usize = 256;
 /// Limit for the bytes of cached commands. It is small because a node has tens of groups.
 const BYTES_MAX: usize = 512 << 10;
 
-/// The end of one log.
+/// The most recent entries of one log.
 #[derive(Default)]
 pub(crate) struct RecentEntries {
     entries: VecDeque<Entry>,
@@ -40,7 +40,7 @@ impl RecentEntries {
         }
     }
 
-    /// The entries in `[start, end)`, if the cache has all entries that the log has in this range.
+    /// The entries in `[start, end)`, if the cache contains the whole range.
     pub(crate) fn get(&self, start: u64, end: u64) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.log_id.index;
         let behind = first + self.entries.len() as u64;

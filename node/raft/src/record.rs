@@ -64,7 +64,7 @@ impl From<LogIdRecord> for LogId {
     }
 }
 
-/// One set of voters, or two while membership changes, and the members without a vote.
+/// The voters and learners of a group. There is one set of voters, or two sets during a membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipRecord {
     configurations: Vec<Vec<u64>>,
@@ -153,7 +153,7 @@ enum StateRecord {
     Left { committed: u64 },
 }
 
-/// A membership and the entry that brought it.
+/// A membership and the id of the log entry that introduced it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppliedMembership {
     id: Option<LogIdRecord>,
@@ -238,7 +238,7 @@ pub(crate) fn decode_left(bytes: &[u8]) -> Result<u64, RecordError> {
     }
 }
 
-/// Converts errors to those of openraft.
+/// Wraps an error in the `io::Error` that openraft's storage traits return.
 pub(crate) fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
 }

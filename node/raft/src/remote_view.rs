@@ -22,12 +22,12 @@ use tonic::transport::Channel;
 
 /// Deadline of one round trip to a remote state.
 const READ_DEADLINE: Duration = Duration::from_secs(3);
-/// Rows of the first piece of a scan; each further piece requests twice as many.
+/// The number of rows in the first request of a scan. Each further request doubles the number, up to `ROWS_MAX`.
 const ROWS_FIRST: u32 = 32;
-/// Rows of one piece.
+/// The maximum number of rows in one reply.
 pub(crate) const ROWS_MAX: u32 = 512;
 
-/// A state that contains everything acknowledged before it was requested.
+/// A state that contains everything that was acknowledged before the view was requested.
 #[derive(Clone)]
 pub enum ReadView {
     Here(GroupView),
@@ -92,8 +92,8 @@ impl RemoteView {
             }
             let Some(last) = reply.rows.last().filter(|_| reply.more) else { return Ok(()) };
             if reverse {
-                // `end` is exclusive, and a sought key is inclusive. The successor of a key is the key plus a zero
-                // byte.
+                // `end` is exclusive, but the key of a seek must be included. So end the range at the successor of that
+                // key, which is the key followed by a zero byte.
                 end = last.key.to_vec();
                 if let Some(key) = target {
                     end = end.min([key.as_slice(), &[0]].concat());
@@ -121,7 +121,7 @@ impl Drop for Inner {
         let request = self.request(true, None);
         let mut client = raft_client(self.channel.clone());
         self.runtime.spawn(async move {
-            // If this request is lost, the state is released because of its age.
+            // If this request is lost, the leader releases the view later, when it has been unused for too long.
             let _ = call(READ_DEADLINE, request, |request| async move { client.read_view(request).await }).await;
         });
     }

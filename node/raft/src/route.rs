@@ -31,7 +31,8 @@ use crate::leadership::Leadership;
 use crate::members::GroupMembers;
 use crate::remote_view::{ReadView, RemoteView};
 
-/// Deadline of one request to a leader: longer than a busy node takes, shorter than a client waits.
+/// The deadline of one request to a leader. It is longer than a busy node needs to respond, and shorter than a client's
+/// timeout.
 const READ_INDEX_DEADLINE: Duration = Duration::from_millis(1500);
 /// The pause before the next search for a leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(40);
@@ -50,24 +51,26 @@ struct Inner {
     local: LocalNode,
     group: GroupId,
     channels: Arc<dyn PeerChannels>,
-    /// The replica here.
+    /// The replica on this node, if there is one.
     here: Option<Group>,
-    /// Used without a replica here.
+    /// Used to find the leader when this node has no replica, or its replica can't serve a read.
     search: Mutex<Search>,
-    /// The number of reads that have arrived. `confirmed` records up to which of them a read index was obtained.
+    /// The number of reads that have arrived. Each read takes the next number, and `confirmed` records the highest
+    /// number that has a read index.
     arrived: AtomicU64,
     confirmed: tokio::sync::Mutex<Confirmed>,
 }
 
 /// Where to search for the leader of a group.
 struct Search {
-    /// The node that responded as the leader last, or is tried next.
+    /// The node to try next. After a successful request, this is the node that responded as the leader.
     next: NodeId,
     /// The voters before and after the last change of members. A former voter may still be the leader.
     voters: BTreeSet<NodeId>,
 }
 
-/// The last read index, and the reads that it serves: all that had arrived before it was requested.
+/// The last read index. It serves the reads up to number `through`, which had all arrived before the index was
+/// requested.
 #[derive(Default)]
 struct Confirmed {
     through: u64,
@@ -94,7 +97,8 @@ impl Route {
         Self { inner: Arc::new(Inner { local, group, channels, here, search, arrived, confirmed }) }
     }
 
-    /// The members of the group change from `before` to `after`.
+    /// Records that the members of the group are changing from `before` to `after`. The leader is searched for among
+    /// the voters of both.
     pub fn change_members(&self, before: &GroupMembers, after: &GroupMembers) {
         self.inner.search.lock().voters = before.voters().union(after.voters()).copied().collect();
     }
@@ -115,7 +119,7 @@ impl Route {
         self.inner.here.as_ref().is_some_and(|group| group.leadership().borrow().serving)
     }
 
-    /// The leader as far as this node knows; without a replica here it may be outdated.
+    /// The leader as far as this node knows. If this node has no replica, the result may be outdated.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.inner.here {
             Some(group) => group.leadership().borrow().leader,
@@ -128,7 +132,8 @@ impl Route {
         self.inner.channels.channel(node).filter(|_| node != self.inner.local.node)
     }
 
-    /// After `node` has refused or not responded: tries the node that it named, else the next voter.
+    /// Chooses the node to try next after `node` has refused a request or not responded. This is `named`, the leader
+    /// that the refusal named. If `named` is 0, it is the next voter.
     fn look_elsewhere(&self, node: NodeId, named: u32) {
         let mut search = self.inner.search.lock();
         if search.next != node {
@@ -146,7 +151,7 @@ impl Route {
     /// another leader.
     ///
     /// # Errors
-    /// `NoLeader` promises that nothing was sent.
+    /// `NoLeader` if nothing was sent. `Unknown` if the request may have been received.
     pub async fn forward(&self, body: Bytes, deadline: Duration) -> Result<Forwarded, ForwardError> {
         let Some(node) = self.leader().filter(|node| *node != self.inner.local.node) else {
             return Err(ForwardError::NoLeader);
@@ -171,7 +176,8 @@ impl Route {
         }
     }
 
-    /// Called after an owner has refused a request. `named` is the leader that the refusal named, if any.
+    /// Called after the `ForwardHandler` on another node has refused a request because that node can't act as the
+    /// leader. `named` is the leader that the refusal named, if any.
     pub fn refused_by_leader(&self, named: Option<NodeId>) {
         if self.inner.here.is_none() {
             let called = self.inner.search.lock().next;
@@ -190,10 +196,11 @@ impl Route {
         }
     }
 
-    /// Returns once the replica here has applied `index`.
+    /// Returns once the local replica has applied `index`. Returns at once if this node has no replica, or if its
+    /// replica can't follow the leader because the disk is full.
     ///
     /// # Errors
-    /// `Unconfirmed` past the deadline, `Stopped`.
+    /// `Unconfirmed` if the deadline expires, `Stopped` if the group has stopped.
     pub async fn applied(&self, index: u64, deadline: Duration) -> Result<(), ReadError> {
         let Some(group) = self.follower() else { return Ok(()) };
         let mut applied = group.applied();
@@ -256,8 +263,8 @@ impl Route {
     /// Like `read`, but without any request to another node. Returns `None` unless this node leads the group and is its
     /// only member. In that case the applied state is linearizable. No other node can become the leader, so no lease is
     /// needed. A proposal is acknowledged only when its effect is visible here. And no other node applies the log, so
-    /// no reader can have seen an entry that is not yet applied here. With a learner that last point fails, so such a
-    /// group uses a read index.
+    /// no reader can have seen an entry that is not yet applied here. A learner could apply an entry before this node
+    /// does, so a group with a learner uses a read index.
     pub fn read_at_once(&self) -> Option<ReadView> {
         let group = self.inner.here.as_ref()?;
         let is_alone = || group.is_alone() && self.is_serving();
@@ -276,7 +283,8 @@ impl Route {
         Ok(ReadView::Here(group.view()))
     }
 
-    /// One request to the leader at a time: reads that arrive meanwhile are served by the next one.
+    /// Obtains a read index. Only one request to the leader runs at a time. All reads that arrive meanwhile share the
+    /// next request.
     async fn shared_read_index(&self, group: &Group) -> Result<u64, ReadError> {
         let ticket = self.inner.arrived.fetch_add(1, Ordering::AcqRel) + 1;
         let mut confirmed = self.inner.confirmed.lock().await;

@@ -2,7 +2,8 @@
 //!
 //! Invariants: A message for another cluster, datacenter or node id is refused before it is decoded. This matters
 //! because a wiped node comes back under a new id. A group that does not run here replies NOT_FOUND, so that the sender
-//! waits. Only the leader executes reads and proposals from other nodes; a follower refuses them and names the leader.
+//! backs off before it retries. Only the leader executes reads and proposals from other nodes; a follower refuses them
+//! and names the leader.
 
 use std::sync::Arc;
 
@@ -162,8 +163,8 @@ impl RaftRpc for RaftService {
         let handler = self.host.handler(GroupId(request.group));
         let handler = handler.ok_or_else(|| Status::not_found("the group's request handler has not started here"))?;
         let body = handler.handle(request.body).await.map_err(malformed)?;
-        // The index is read from the state after the handler has replied, so it covers all effects of the request.
-        // openraft's metrics are updated later.
+        // Read the applied index from the state after the handler has replied, so that it covers all effects of the
+        // request. openraft's metrics can't be used, because they are updated later.
         let view = self.host.store().view(GroupId(request.group));
         let index = applied_in(&view).map_err(stopped)?.last.map_or(0, |applied| applied.index);
         Ok(Response::new(ForwardReply { body, index }))

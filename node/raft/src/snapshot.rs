@@ -2,8 +2,8 @@
 //!
 //! The sender reads from a point-in-time view of the store, so the group keeps running. The state is sent in parts of
 //! up to 4 MiB, each with its own deadline and checksum; each part begins after the last key that the member has
-//! received (see the module `copies`). The receiver writes the rows beside its own state (`Installation`) and switches
-//! to them when the last part has arrived.
+//! received (see the module `copies`). The receiver stores the rows separately from its current state, in an
+//! `Installation`, and switches to them when the last part has arrived.
 //!
 //! ```text
 //! meta    record GroupSnapshot v1: vote, last applied log id, membership
@@ -109,7 +109,7 @@ pub(crate) fn read_rows(view: &GroupView, after: &[u8], size_target: usize) -> R
 /// Adds rows to an installation and returns the last key.
 ///
 /// # Errors
-/// `CutShort` before an incomplete row is added, `Store` when the store fails.
+/// `CutShort` if the last row is incomplete; that row is not added. `Store` when the store fails.
 pub(crate) fn add_rows(installation: &mut Installation, rows: &Bytes) -> Result<Option<Bytes>, SnapshotError> {
     let mut rows = rows.clone();
     let mut last = None;

@@ -27,7 +27,7 @@ use crate::record::{APPLIED_ROW, Applied, decode_applied, encode_applied, io_err
 use crate::snapshot::{SnapshotData, copy};
 use crate::types::{AppliedResponse, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// A batch is written when its commands reach the limit in bytes or the limit in number.
+/// A batch is written when it reaches `BATCH_COMMAND_BYTES` bytes of commands or `BATCH_ENTRIES_MAX` entries.
 const BATCH_COMMAND_BYTES: usize = 4 << 20;
 const BATCH_ENTRIES_MAX: usize = 1024;
 
@@ -129,7 +129,7 @@ fn snapshot(view: GroupView) -> io::Result<HeldSnapshot> {
     Ok(held(Checkpoint { id: now_unique(), view, meta }))
 }
 
-/// The applied position of the state in a view, from the same point in time as its rows.
+/// Reads the applied position from a view. The position is from the same point in time as the view's rows.
 pub(crate) fn applied_in(view: &GroupView) -> io::Result<Applied> {
     let row = view.log_row(APPLIED_ROW).map_err(io_error)?;
     Ok(row.map(|row| decode_applied(&row)).transpose().map_err(io_error)?.unwrap_or_default())
@@ -176,7 +176,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             SnapshotData::Held(checkpoint) => copy(&checkpoint.view, &self.store, group)?,
         };
         installation.finish(|batch| batch.put(Column::Log, group, APPLIED_ROW, &row)).map_err(io_error)?;
-        // From here on the leader relies on the snapshot, and the log before the snapshot is removed.
+        // Sync before returning, because the leader then relies on the snapshot, and the log before the snapshot is
+        // removed.
         self.store.synced().await.map_err(io_error)?;
         tracing::info!(%group, last = ?meta.last_log_id, "installed a snapshot");
         self.applied = applied;

@@ -6,8 +6,8 @@
 //! takes a snapshot, which is cheap because it is only a view of the store.
 //!
 //! Invariants: if a member responds or is being sent a snapshot, the entries that it needs are kept until they reach
-//! `HELD_BYTES_MAX`. The leader requests the other voters to keep them too. The task does not wake while the group is
-//! idle.
+//! `HELD_BYTES_MAX`. The leader requests that the other voters keep these entries too. The task does not wake while the
+//! group is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,15 +23,16 @@ use crate::network::Network;
 use crate::preferred_leader::HEARTBEATS_FRESH;
 use crate::types::Raft;
 
-/// Entries that are kept for slightly lagging followers when the log is trimmed by bytes.
+/// The maximum number of entries that a trim keeps if the byte limit triggered it. They are kept for followers that lag
+/// slightly.
 const ENTRIES_KEPT: u64 = 64;
-/// While entries are held for a member, the trim is retried this often, and the other voters are requested again to
-/// hold them.
+/// While entries are held for a member, the trim is retried this often, and the leader repeats its request that the
+/// other voters hold these entries.
 const HELD_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum bytes of log that are held for a member. A member that needs more is sent a new snapshot.
 const HELD_BYTES_MAX: u64 = 4 << 30;
 
-/// When a log is trimmed.
+/// The limits that trigger a trim: the bytes and the entries appended since the last trim.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TrimLimits {
     pub bytes: u64,
@@ -85,8 +86,8 @@ impl LogSize {
 /// Trims the log of a group whenever it is due; ends with the group.
 pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, network: Network, heartbeat: Duration) {
     let group = network.group;
-    // `due`: the number of entries that the pending trim keeps. `held_bytes`: the bytes appended since the last full
-    // trim.
+    // `due`: the number of entries that the pending trim keeps. `held_bytes`: the bytes appended since the last
+    // complete trim. A trim is incomplete if it keeps entries that a member still needs.
     let (mut due, mut held_bytes) = (None, 0);
     loop {
         let is_held = copies.drop_idle() || due.is_some();
@@ -124,7 +125,8 @@ pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, net
     }
 }
 
-/// Trims all but `kept` entries, and none after `needed`. Returns false if `needed` limited the trim.
+/// Removes all but the last `kept` applied entries, but never an entry after the index `needed`. Returns false if
+/// `needed` limited the trim.
 async fn trim(raft: &Raft, kept: u64, needed: Option<u64>) -> Result<bool, String> {
     let mut metrics = raft.data_metrics();
     let Some(target) = metrics.borrow_watched().last_applied else { return Ok(true) };

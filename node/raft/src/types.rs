@@ -54,7 +54,7 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId { leader_id: CommittedLeaderId::new(term), index }
 }
 
-/// A command for the group's machine.
+/// A command for the group's state machine.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Command(pub Bytes);
 
@@ -70,7 +70,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// The machine's response.
+/// The state machine's response to a command.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct AppliedResponse(pub Bytes);
 

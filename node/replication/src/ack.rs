@@ -1,4 +1,4 @@
-//! Holds a response until other datacenters have confirmed the write (remote-ack-needs-bytes).
+//! Delays the response to a write until other datacenters have confirmed the write (remote-ack-needs-bytes).
 //!
 //! Invariants: A datacenter confirms a write only by reporting its own watermarks. Calls that arrive while the closed
 //! timestamp is being advanced share the next advance, so many waiting writes cause few advances. No call waits longer
@@ -80,8 +80,8 @@ async fn counted(
     Ok(())
 }
 
-/// Advances this datacenter's closed timestamp to at least `through`. The other datacenters need it to know that they
-/// have all writes up to `through`.
+/// Advances this datacenter's closed timestamp to at least `through`. Only then can the other datacenters know that
+/// they have all writes up to `through`.
 async fn close_through(inner: &Inner, through: Timestamp) {
     let mut closed = inner.closed_for_acks.lock().await;
     if *closed >= through {

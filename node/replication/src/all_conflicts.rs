@@ -2,10 +2,11 @@
 //! returns the same list.
 //!
 //! A loser is recorded only in a datacenter that compares it with its winner. A datacenter that receives the two in one
-//! batch, or only the winner, has nothing to record. So every member is queried, and unreachable ones are named.
+//! batch, or only the winner, has nothing to record. So every member is queried, and the result lists the members that
+//! were unreachable.
 //!
-//! Invariants: ordered by the loser's stamp, oldest first; if a loser has several records, the one with the greatest
-//! winner is shown, so that the result does not depend on which datacenter is queried.
+//! Invariants: The list is ordered by the loser's stamp, oldest first. If a loser has several records, the one with the
+//! greatest winner is shown, so that the result does not depend on which datacenter is queried.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,12 +30,13 @@ type Stamped = (Stamp, Stamp, Conflict);
 #[derive(Default)]
 struct Merged {
     found: BTreeMap<Place, (Stamp, Conflict)>,
-    /// The list is complete up to this stamp, the smallest at which a datacenter's page ended.
+    /// The merged list is complete up to this stamp. Among the datacenters that have more pages, it is the smallest
+    /// stamp at which a page ended. `None` if no datacenter has more pages.
     complete_through: Option<Stamp>,
 }
 
 impl Merged {
-    /// `more`: the datacenter has further conflicts after its last one.
+    /// Adds one datacenter's page. `more` is true if the datacenter has further conflicts after this page.
     fn add(&mut self, conflicts: Vec<Stamped>, more: bool) {
         if let Some((last, ..)) = conflicts.last().filter(|_| more) {
             self.complete_through = Some(self.complete_through.map_or(*last, |through| through.min(*last)));
@@ -52,8 +54,9 @@ impl Merged {
         }
     }
 
-    /// Removes the restore id of each write of `datacenter` that is not in `recorded`, its own list of losers. The
-    /// datacenter overwrote such a write before it knew of the conflict, so it will delete the write's bytes.
+    /// `recorded` lists the losers that `datacenter` has recorded. Removes the restore id from each write that
+    /// `datacenter` accepted but did not record as a loser. The datacenter overwrote such a write before it knew of the
+    /// conflict, so it will delete the write's bytes.
     fn check_restore_ids(&mut self, datacenter: DatacenterId, recorded: &[Stamped]) {
         let recorded: BTreeSet<Stamp> = recorded.iter().map(|(loser, ..)| *loser).collect();
         for ((loser, ..), (_, conflict)) in &mut self.found {
@@ -83,8 +86,8 @@ impl Replication {
     /// A page of the losers that any datacenter has recorded, oldest first.
     ///
     /// # Errors
-    /// An unknown bucket, an invalid token, or a partition here that can't be read. An unreachable datacenter is named
-    /// in the result.
+    /// An unknown bucket, an invalid token, or a partition here that can't be read. An unreachable datacenter is not an
+    /// error: it is listed in the result.
     pub async fn conflicts(&self, query: &ConflictQuery) -> Result<ConflictPage, ReplicationError> {
         let limit = query.limit.clamp(1, CONFLICTS_PAGE_MAX);
         let requests = self.inner.sources.all().into_iter().map(|source| async move {
@@ -127,7 +130,8 @@ impl Replication {
     /// This datacenter's records, as sent to a peer.
     pub(crate) async fn reported_conflicts(&self, query: &ConflictQuery) -> Result<ConflictsReply, ReplicationError> {
         let page = match self.own_conflicts(query).await {
-            // The bucket was just created in another datacenter: nothing can have been lost in it here.
+            // The bucket was just created in another datacenter and does not exist here yet, so it has no conflicts
+            // here.
             Err(ReplicationError::NoSuchBucket { .. }) => return Ok(ConflictsReply::default()),
             page => page?,
         };

@@ -1,8 +1,8 @@
 //! Trace spans for sampled writes that arrive from other datacenters. One span lasts until the log entry is applied, a
 //! second one until the bytes are here too. The log entry carries the trace context of the original write.
 //!
-//! Invariants: without a tracer, or for entries without a trace context, nothing is decoded or measured; a limited
-//! number of writes is followed at a time.
+//! Invariants: An entry is decoded and measured only if a tracer is set and the entry has a trace context. The number
+//! of writes that are traced at the same time is limited.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -38,7 +38,8 @@ impl Default for ArrivalTraces {
 }
 
 impl Replication {
-    /// From now on sampled writes of other datacenters get spans here. Only the first call counts.
+    /// Starts recording spans for sampled writes that arrive from other datacenters. Calls after the first have no
+    /// effect.
     pub fn trace_arrivals(&self, tracer: Tracer) {
         let _ = self.inner.arrival_traces.tracer.set(tracer);
     }

@@ -1,8 +1,8 @@
 //! Implements `replication backlog`, which lists the writes that a datacenter has not received yet, oldest first.
 //!
-//! The destination's own report gives its position (status-from-destination). The local logs list the writes after that
-//! position. Every datacenter keeps the logs of all origins, so any datacenter can be queried. Each node lists the
-//! partitions that it leads.
+//! The destination reports up to which position it has received the writes (status-from-destination). The writes after
+//! that position are read from the local logs. Every datacenter keeps the logs of all origins, so any datacenter can be
+//! queried. Each node lists the writes in the partitions that it leads.
 //!
 //! Invariant: a page is complete up to its last write; writes with the same time are never split between pages.
 
@@ -17,7 +17,7 @@ use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 
-/// The maximum number of writes on a page. It is exceeded to keep writes with the same timestamp together.
+/// The maximum number of writes on a page. A page is longer if the limit would separate writes with the same timestamp.
 pub const BACKLOG_PAGE_MAX: usize = 1000;
 
 /// Which writes to list.
@@ -25,7 +25,7 @@ pub const BACKLOG_PAGE_MAX: usize = 1000;
 pub struct BacklogQuery {
     /// The name of the datacenter that is missing the writes.
     pub to: String,
-    /// `next` of the page before.
+    /// The value of `next` from the previous page.
     pub after: Option<String>,
     pub limit: usize,
 }
@@ -38,9 +38,9 @@ pub struct BacklogPage {
     pub writes: Vec<MissingWrite>,
     /// The total bytes of the writes on this page.
     pub bytes: u64,
-    /// The place where the next page begins; `None` at the end.
+    /// The token of the next page; `None` on the last page.
     pub next: Option<String>,
-    /// The destination does not respond. The page shows what was missing there when it last reported.
+    /// True if the destination does not respond. The page then shows what was missing there when it last reported.
     pub stale: bool,
     /// The nodes that did not respond, with the reasons. The page omits their partitions.
     pub silent: Vec<String>,
@@ -52,7 +52,7 @@ pub struct BacklogPage {
 pub struct MissingWrite {
     /// `None` for a change of the catalog.
     pub bucket: Option<String>,
-    /// For a catalog change, the name of the bucket, user, group or datacenter.
+    /// The object's key. For a catalog change, this is the name of the bucket, user, group or datacenter.
     pub key: String,
     /// The datacenter that accepted the write. The next two fields give the time of the write, in milliseconds since
     /// the Unix epoch and as a raw timestamp.
@@ -79,8 +79,8 @@ impl Inner {
                 for ArrivedThrough { origin, metadata, data } in &request.arrived {
                     let origin = fields::datacenter("origin", *origin).map_err(|error| error.to_string())?;
                     let above = Timestamp::from_raw((*data).min(*metadata).max(request.after));
-                    // Read one write more than a page. It shows whether there are more, and up to where this part is
-                    // complete.
+                    // Read one write more than the limit. If that write exists, there are more pages, and the result is
+                    // complete only up to its timestamp.
                     let writes = unarrived(&view, origin, above, limit + 1).map_err(|error| error.to_string())?;
                     if let Some(last) = writes.get(limit) {
                         complete_through = complete_through.min(last.stamp.timestamp);
@@ -129,7 +129,7 @@ impl Inner {
     }
 }
 
-/// The oldest writes, and whether others are left out. Writes with the same time stay together.
+/// Returns the `limit` oldest writes, and whether any writes were omitted. Writes with the same time stay together.
 fn page(mut writes: Vec<MissingWrite>, limit: usize) -> (Vec<MissingWrite>, bool) {
     writes.sort_by(|one, other| {
         (one.timestamp, &one.written_in, &one.key).cmp(&(other.timestamp, &other.written_in, &other.key))
@@ -147,8 +147,8 @@ impl Replication {
     /// A page of the writes that a datacenter does not have.
     ///
     /// # Errors
-    /// `NoSuchDatacenter`, `BadToken`, or a partition here that can't be read. Nodes that do not respond are named in
-    /// the page.
+    /// `NoSuchDatacenter` or `BadToken`. A node that does not respond or can't read a partition is not an error: it is
+    /// listed in the page.
     pub async fn backlog(&self, query: &BacklogQuery) -> Result<BacklogPage, ReplicationError> {
         let inner = &self.inner;
         let after = match &query.after {
@@ -201,7 +201,8 @@ impl Replication {
     }
 }
 
-/// Merges the parts of several nodes. A part that has further writes is complete up to its last write only.
+/// Merges the lists of several nodes into one page. If a node has more writes than it listed, the page ends no later
+/// than that node's last listed write.
 fn merge(parts: Vec<(Vec<MissingWrite>, bool)>, limit: usize) -> (Vec<MissingWrite>, bool) {
     let ends = parts.iter().filter(|(_, more)| *more).filter_map(|(writes, _)| writes.last());
     let complete_through = ends.map(|last| last.timestamp).min();

@@ -5,11 +5,13 @@
 //! `replicator::DataWatermark` computes it, and `mirror_fetch` fetches the bytes. Chunks are transferred when they are
 //! written, not when their object commits. After a restart a mirror continues at the durable length of its file.
 //!
-//! While the source does not respond, another member lists its volumes and serves the bytes (`relay`).
+//! While the source does not respond, another datacenter acts as a relay: it lists the source's volumes and serves
+//! their bytes from its own mirrors (`relay`).
 //!
 //! Invariants: Each volume has at most one fetch. A mirror that can't be created is shown in the status and retried,
 //! and does not delay other mirrors. If the source reports fewer bytes than the mirror had before the request, the
-//! source's disk went back in time, and W_data does not advance (seal-keeps-acknowledged, closed-before-watermark).
+//! source has lost committed bytes, for example because its disk was restored from an older copy. W_data then does not
+//! advance (seal-keeps-acknowledged, closed-before-watermark).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +47,7 @@ pub(crate) struct RemoteVolume {
     pub(crate) sealed: bool,
     mirrored_here: bool,
     primary: NodeId,
-    /// Its committed length is unknown.
+    /// The queried node has no report from the volume's primary, so the committed length is unknown.
     unreported: bool,
     /// The source may have committed more than it reports.
     unsettled: bool,
@@ -53,7 +55,7 @@ pub(crate) struct RemoteVolume {
     /// (`old-mirror-counts`).
     fetched_again: bool,
     dropped: bool,
-    /// The length of the relay's mirror; `None` in a list of the source itself.
+    /// The length of the relay's mirror; `None` if the volume list came directly from the source.
     held: Option<u64>,
 }
 
@@ -84,7 +86,8 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         };
         let is_relayed = via.id() != source.id();
         if std::mem::replace(&mut previous_via, via.id()) != via.id() {
-            // Versions and tokens of another datacenter's lists are meaningless.
+            // A different datacenter is queried now. The version and the token that the previous one sent are not valid
+            // there.
             (known_version, sealed) = (0, SealedVolumes::default());
             if !is_relayed {
                 source.set_mirror_relay(None);
@@ -104,8 +107,8 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         let link = via.link();
         let mut client = link.client();
         let deadline = wait + limits.call_grace;
-        // Read the lengths before the request. By the time the response arrives, fetches may have passed the lengths in
-        // it.
+        // Read the lengths before the request. By the time the response arrives, the mirrors may have grown beyond the
+        // lengths that it reports, and the source would wrongly seem to have lost bytes.
         let had: Lengths = inner.volumes.growing_lengths();
         let reply = call(deadline, request, |request| async move { client.list_volumes(request).await }).await;
         let problem = match reply {
@@ -184,7 +187,7 @@ fn take_map(inner: &Arc<Inner>, source: &Source, tasks: &mut JoinSet<()>, bytes:
 
 /// Processes a volume list from `queried_node` of the source, or from a relay if that is `None`. Creates the files of
 /// new mirrors, then updates the watermark. Returns the volumes to fetch, and whether that list is complete. A mirror
-/// that can't be created now is shown and retried with the next report, and delays no other.
+/// that can't be created now is shown in the status and retried with the next report. It does not delay other mirrors.
 async fn take_report(
     inner: &Arc<Inner>,
     source: &Source,
@@ -194,10 +197,12 @@ async fn take_report(
 ) -> Result<(Vec<RemoteVolume>, bool), String> {
     let is_relayed = queried_node.is_none();
     let check = |info| check_volume(info, source.id(), is_relayed);
-    // A relay also names mirrors that the source has not reported since its start.
+    // A relay also lists mirrors for which it has had no report from the source since the relay started. Skip them
+    // here.
     let listed = reply.volumes.iter().filter(|info| !is_relayed || !info.unreported);
     let mut volumes = listed.map(check).collect::<Result<Vec<_>, String>>()?;
-    // Read the count of mirror moves before the assignments of the mirrors, so that it is never newer than they are.
+    // Read the count of mirror moves before the assignments of the mirrors, so that the count never includes a move
+    // that the assignments do not show.
     let mirror_moves = inner.control.mirror_moves(source.id());
     let unassigned = share_mirrors(inner, &mut volumes).await?;
     let (mut made, mut failed) = (Vec::new(), BTreeMap::new());
@@ -229,17 +234,18 @@ async fn take_report(
             facts.primaries.extend(volumes.iter().map(|volume| (volume.id, volume.primary)));
         }
         if facts.watermark.begins_mirrors(&report) {
-            // This node's W_data did not cover the new mirror, so it must restart (closed-before-watermark). With
-            // several nodes, it restarts from zero. The reason is that the former holder deletes its file as soon as
-            // this node's W_data reaches the datacenter's committed watermark (`old-mirror-counts`). A single node
-            // restarts from the committed watermark, because it still has all data up to there.
+            // This node's W_data did not cover the new mirror, so W_data must be lowered and then advance again
+            // (closed-before-watermark). With several nodes, W_data restarts from zero. The reason is that the former
+            // holder deletes its file as soon as this node's W_data reaches the datacenter's committed watermark
+            // (`old-mirror-counts`). A single node restarts from the committed watermark, because it still has all data
+            // up to there.
             let mut committed = inner.control.watermarks().into_iter().filter(|_| inner.siblings.is_empty());
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
         }
         if sealed_known != reply.sealed_token {
-            // Record the count only for a full list. A list without the sealed volumes may omit a mirror that was moved
-            // here.
+            // Record the count of mirror moves only if the list includes the sealed volumes. A list without the sealed
+            // volumes may omit a mirror that was moved here.
             facts.mirror_moves = mirror_moves;
         }
         facts.watermark.report(&report);
@@ -282,8 +288,9 @@ async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[Vol
     }
 }
 
-/// The volumes that both the relay and this node mirror, and on which the relay has no report from the source. For a
-/// forgotten datacenter's volume, the longest mirror is all that is left.
+/// Returns the volumes that both the relay and this node mirror, and for which the relay has no report from the source.
+/// They are fetched up to the length of the relay's mirror, because the volumes of a forgotten datacenter survive only
+/// in mirrors.
 fn held_only(inner: &Inner, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
     let unreported = volumes.iter().filter(|info| info.unreported && info.held_bytes > 0);
     let known = unreported.filter_map(|info| {
@@ -309,8 +316,9 @@ fn held_only(inner: &Inner, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
     known.collect()
 }
 
-/// Assigns mirrors without a node to nodes of this datacenter, and keeps `mirrored_here` only for those of this node.
-/// Returns the ones that could not be assigned: they count as missing for every node (closed-before-watermark).
+/// Assigns each unassigned mirror to a node of this datacenter. Afterwards `mirrored_here` is set only for the mirrors
+/// that are assigned to this node. Returns the mirrors that could not be assigned. They count as missing for every node
+/// (closed-before-watermark).
 async fn share_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> Result<BTreeSet<VolumeId>, String> {
     if inner.siblings.is_empty() {
         return Ok(BTreeSet::new());
@@ -334,13 +342,15 @@ async fn share_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> Result<BT
     Ok(unassigned)
 }
 
-/// Updates the watermark with this node's progress on a volume. Untrusted ranges are parked first.
+/// Updates the watermark with this node's progress on a volume. Ranges that are damaged, or that the source has lost,
+/// are parked first. `had` is the length of the mirror before the request.
 fn take_mirror_state(inner: &Inner, facts: &mut SourceFacts, volume: &RemoteVolume, had: u64) {
     let Some(state) = inner.volumes.state(volume.id) else { return };
     if !state.mirror || state.header.generation != volume.generation {
         return;
     }
-    // A volume without a file reports 0, and a new mirror consists of its header.
+    // Ignore the header: the source reports length 0 for a volume that has no file yet, but a new mirror already
+    // contains the header.
     if had > volume.committed.max(VOLUME_HEADER_SIZE) {
         // The bytes that were here when the request was sent had been committed at the source. So the source has lost
         // bytes (seal-keeps-acknowledged).
@@ -385,7 +395,7 @@ fn check_volume(info: &VolumeInfo, source: DatacenterId, is_relayed: bool) -> Re
     })
 }
 
-/// `is_unassigned`: this datacenter has to mirror the volume, and no node is assigned to it yet.
+/// `is_unassigned` is true if this datacenter has to mirror the volume, and no node is assigned to it yet.
 fn volume_report(volume: &RemoteVolume, is_unassigned: bool) -> VolumeReport {
     VolumeReport {
         volume: volume.id,
@@ -405,7 +415,7 @@ fn start_fetch(
     volume: &RemoteVolume,
 ) {
     let have = inner.volumes.state(volume.id).map_or(0, |state| state.committed);
-    // A relay has no more than its own mirror, which may be ahead of the last report.
+    // A relay can serve only the bytes of its own mirror. That mirror may be longer than the source last reported.
     let committed = match volume.held {
         Some(held) if volume.sealed => held.min(volume.committed),
         Some(held) => held,

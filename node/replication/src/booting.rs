@@ -1,9 +1,10 @@
 //! Before a booting node starts any group, it queries other nodes for their clocks (stamps-below-durable-bound), and
-//! for the last boot that they remember of it (rollback-detected).
+//! for the last boot of this node that they remember (rollback-detected).
 //!
 //! A booting node with a wrong clock has no monotonic history to compare it with, and a node whose disk was restored to
-//! an earlier state can't detect that by itself. So it queries other nodes, for a limited time. They respond as soon as
-//! their port is open, so that a cluster whose nodes all start at once does not wait for itself.
+//! an earlier state can't detect that by itself. So a booting node queries other nodes, for a limited time. A node
+//! responds to these queries as soon as its port is open, even while it is still booting. Otherwise nodes that start at
+//! the same time would wait for each other.
 //!
 //! Invariants: the wait is limited, and a datacenter whose peers are all unreachable still serves;
 //! `ClockGuard::check_peers` decides which clocks count, both at boot and while the node runs.
@@ -30,7 +31,7 @@ use crate::{PeerNode, ReplicationConfig, ReplicationError};
 
 /// The longest that a boot waits for other nodes.
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(3);
-/// The deadline of one request; half of it is the largest possible error of a clock reading.
+/// The deadline of one request. A reading of a peer's clock is wrong by at most half of this time.
 const BOOT_DEADLINE: Duration = Duration::from_millis(600);
 /// The pause before a node that did not respond is queried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -40,8 +41,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct PeerReports {
     /// The number of nodes and datacenters whose clocks are known.
     pub clocks: usize,
-    /// The number of other datacenters that have responded, and how many of them have a used disk, and so could
-    /// remember this datacenter.
+    /// The number of other datacenters that have responded. `remembering_datacenters` counts those in which a
+    /// responding node has a used disk, because only they can remember this datacenter.
     pub datacenters: usize,
     pub remembering_datacenters: usize,
     /// The latest boot of this node that a peer remembers, with the incarnation that this datacenter's logs had at that
@@ -49,28 +50,28 @@ pub struct PeerReports {
     pub remembered: Option<RememberedBoot>,
     /// The latest incarnation of this datacenter's logs that a peer has heard of from any node here.
     pub incarnation: Incarnation,
-    /// Another node of its datacenter remembers a boot of this node.
+    /// Another node of this datacenter remembers a boot of this node.
     pub is_remembered_here: bool,
-    /// The disks of the other nodes of its datacenter that have responded.
+    /// The disk state of each sibling (another node of this datacenter) that has responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
     /// For each sibling that has founded the datacenter again, the incarnation that it used. `map_versions` holds the
     /// version of the cluster map that each sibling knows, or 0 if it has none.
     pub foundings: BTreeMap<NodeId, Incarnation>,
     pub map_versions: BTreeMap<NodeId, u64>,
-    /// The newest cluster map of its datacenter that any node has.
+    /// The newest cluster map of this datacenter that any responding node has.
     pub map: Option<DatacenterMap>,
-    /// The control group of its datacenter has committed a cluster map.
+    /// The control group of this datacenter has committed a cluster map.
     pub has_committed_map: bool,
     /// The number of other nodes of this datacenter that refuse this node's certificate.
     pub refusals: usize,
-    /// Some node knows that this one was removed from its datacenter.
+    /// Another node reports that this node was removed from its datacenter.
     pub is_removed: bool,
 }
 
 impl PeerReports {
     /// Returns the remembered boot if it shows that this node's disk went back in time or was replaced
-    /// (rollback-detected). The boot counter is incremented on disk before it is sent to any peer. So a peer can know
-    /// this boot or a later one only if the disk has lost an increment.
+    /// (rollback-detected). The boot counter is incremented on disk before it is sent to any peer. So a peer can
+    /// remember a counter at or above `boot_counter` only if the disk has lost an increment.
     pub fn went_back(&self, boot_counter: u64, disk: DiskState) -> Option<RememberedBoot> {
         self.remembered.filter(|remembered| disk == DiskState::Unused || remembered.boot_counter >= boot_counter)
     }
@@ -136,8 +137,8 @@ impl PeerReports {
 }
 
 /// Queries every other datacenter and every other node of this one, for at most `QUERY_WAIT_MAX`. Compares `clock` with
-/// their clocks. If most of them disagree, `clock` issues no stamps until they agree. `disk` is the state of this
-/// node's disk.
+/// their clocks. If most of those clocks disagree with `clock`, it issues no stamps until they agree. `disk` is the
+/// state of this node's disk.
 ///
 /// # Errors
 /// The configuration of a peer is not usable. A peer that does not respond is not an error.
@@ -157,7 +158,7 @@ pub async fn query_peers(
         requests.push(query_peer((config, identity, clock, disk), &config.datacenter_name, nodes, Some(sibling.node)));
     }
     let (mut reports, mut siblings_ms, mut others_ms) = (PeerReports::default(), Vec::new(), Vec::new());
-    // Responses within the time limit count; the other requests are dropped.
+    // Use the responses that arrive within the time limit, and cancel the remaining requests.
     while let Ok(Some(outcome)) = tokio::time::timeout_at(until, requests.next()).await {
         let Response { replies, offset_ms, sibling } = match outcome? {
             QueryOutcome::Response(response) => *response,
@@ -194,11 +195,11 @@ pub async fn query_peers(
 /// Another node's response to a request of this node.
 enum QueryOutcome {
     Response(Box<Response>),
-    /// It does not know this node's certificate.
+    /// The other node refuses this node's certificate.
     Refused,
-    /// It knows that this node was removed.
+    /// The other node reports that this node was removed.
     Removed,
-    /// It knows that the datacenter of this node was given up.
+    /// The other node reports that this node's datacenter was declared lost.
     Forgotten,
 }
 
@@ -206,14 +207,14 @@ enum QueryOutcome {
 struct Response {
     /// The first reply is from the node that responded first.
     replies: Vec<BootReply>,
-    /// Its clock minus ours.
+    /// The clock of the node that responded first, minus this node's clock.
     offset_ms: i64,
     /// Set if the node is in the same datacenter.
     sibling: Option<NodeId>,
 }
 
 /// Queries `nodes` in turn until one replies. If this node's disk is unused, also queries each remaining node once. One
-/// of them may remember a later boot, and all must learn that a disk was lost.
+/// of them may remember a later boot than the first reply reports, and all of them must learn that a disk was lost.
 async fn query_peer(
     (config, identity, clock, disk): (&ReplicationConfig, &Identity, &HybridClock, DiskState),
     datacenter: &DatacenterName,
@@ -258,8 +259,8 @@ async fn boot(channel: &Channel, request: BootRequest) -> Result<BootReply, Stat
     call(BOOT_DEADLINE, request, |request| async move { client.boot(request).await }).await
 }
 
-/// The peer read its clock at some time between our two readings: the midpoint is off by at most half of the round
-/// trip.
+/// Returns the peer's clock minus this node's clock. The peer read its clock at some time between the request and the
+/// response. This function assumes the midpoint, so the error is at most half of the round trip.
 fn offset_ms(requested_at: Timestamp, responded_at: Timestamp, theirs: Timestamp) -> i64 {
     let middle = requested_at.unix_ms().midpoint(responded_at.unix_ms());
     theirs.unix_ms() as i64 - middle as i64

@@ -56,7 +56,7 @@ pub struct BulkClient {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Range {
     pub bytes: Bytes,
-    /// The committed length of the volume when they were read, if the node reported it.
+    /// The committed length of the volume when the bytes were read, if the node reported it.
     pub committed: Option<u64>,
 }
 
@@ -76,7 +76,7 @@ struct Wanted<'a> {
 const HEAD_MAX: Duration = Duration::from_secs(3);
 /// How long a body may make no progress.
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// The most text of an error response that is kept.
+/// The maximum number of bytes that are kept from the body of an error response.
 const REASON_LENGTH_MAX: usize = 300;
 
 impl BulkClient {
@@ -112,8 +112,8 @@ impl BulkClient {
         self.fetch(wanted, deadline).await.map(drop)
     }
 
-    /// GETs a range of a volume. `wait` is the time that `path` allows the node to wait for new bytes. If the body
-    /// stalls after some bytes, those are returned.
+    /// GETs a range of a volume. `wait` is the `wait_ms` parameter in `path`: how long the node may wait for new bytes.
+    /// If the body stalls after some bytes have arrived, these bytes are returned.
     pub async fn get_range(
         &self,
         path: &str,

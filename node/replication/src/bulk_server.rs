@@ -17,11 +17,11 @@
 //! POST /v1/replica/…                         between the replicas of a datacenter's volumes: `node/volume-replicas`
 //! ```
 //!
-//! The response to a range names the volume's committed length in `meridian-committed`.
+//! The response to a range request gives the volume's committed length in the header `meridian-committed`.
 //!
 //! The port serves only what this node stores: a proxied request is never proxied again. It returns 404 if the data is
 //! not on this node, 409 if the file has another generation, and 416 for an offset beyond the committed length. Any
-//! other failure is 503, with the reason as text.
+//! other failure of a volume returns 503. The body contains the reason as text.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -56,8 +56,8 @@ use crate::port_body::PortBody;
 
 /// The most connections at the bulk port.
 const CONNECTIONS_MAX: usize = 256 + FORWARDED_MAX;
-/// The most forwarded requests of other datacenters' clients served at once. They do not use up the connections for
-/// replicas and mirrors.
+/// The maximum number of concurrent S3 requests that other datacenters forward to this node. It is below
+/// `CONNECTIONS_MAX`, so that connections remain for replicas and mirrors.
 const FORWARDED_MAX: usize = 2048;
 /// The maximum number of response bytes that are buffered for a connection.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
@@ -65,15 +65,15 @@ const UNSENT_BYTES_MAX: usize = 256 << 10;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long requests in flight may continue at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
-/// The longest time that a range request waits for bytes, whatever it specifies.
+/// The longest time that a range request waits for bytes, even if its `wait_ms` is larger.
 pub const RANGE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The response header with the committed length of the volume that a range was read from.
 pub const COMMITTED_HEADER: &str = "meridian-committed";
 /// The largest range of a volume in one response.
 pub const RANGE_BYTES_MAX: usize = NEEDLE_SIZE_MAX + (64 << 10);
 
-/// Serves the bulk port until `shutdown`, to members only. A new connection uses the certificate that `identity` has
-/// then. A node's connections are closed when the node is removed from the cluster.
+/// Serves the bulk port until `shutdown`, to members only. A new connection uses the certificate that `identity` holds
+/// when the connection is accepted. A node's connections are closed when the node is removed from the cluster.
 pub async fn serve_bulk(
     listener: impl Listener,
     (identity, members): (Identity, Members),
@@ -200,7 +200,7 @@ async fn respond_forwarded(
     }
 }
 
-/// A refusal that ends the connection.
+/// Builds an error response that also closes the connection.
 fn last_refusal(status: StatusCode, reason: &str) -> Response<PortBody> {
     let mut refusal = refuse(status, reason).map(PortBody::Own);
     refusal.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -260,7 +260,8 @@ async fn delete(volumes: &VolumeSet, path: &str) -> HttpResponse {
     }
 }
 
-/// Waits until the volume has bytes at `offset`, can no longer grow, or `wait` has passed. The caller checks which.
+/// Waits until the volume has bytes at `offset`, can no longer grow, or `wait` has passed. The caller has to check
+/// which of these happened.
 async fn await_bytes(
     volumes: &VolumeSet,
     (volume, offset): (VolumeId, u64),
@@ -357,7 +358,7 @@ pub fn delete_path(fid: Fid) -> String {
     format!("/v1/needle/{fid}")
 }
 
-/// The length of the size field before a prefix.
+/// The length of the size field at the start of a response from `/v1/prefix`.
 pub const PREFIX_LENGTH_SIZE: usize = 4;
 
 /// Whether a response has the length that its size field and `size_max` imply.
@@ -374,7 +375,8 @@ pub fn range_path(volume: VolumeId, generation: FileGeneration, offset: u64, len
 
 const DELETE_COUNTS_PATH: &str = "/v1/delete-counts";
 
-/// The path of the number of deletes of each volume; `known` identifies the list that the caller has.
+/// The path that lists the number of deletes of each volume. `known` is the token of the list that the caller already
+/// has.
 pub fn delete_counts_path(known: u64) -> String {
     format!("{DELETE_COUNTS_PATH}?known={known}")
 }

@@ -1,8 +1,9 @@
 //! Names the catalog changes that a datacenter is missing, to explain why, for example, a bucket does not exist there
 //! yet.
 //!
-//! The changes are read from this node's own copy of the logs and the other datacenter's report. Invariant: only
-//! changes that this node has are named. The number of missing changes comes from the log positions instead.
+//! The other datacenter's report gives its log positions. The changes after these positions are read from this node's
+//! copy of the logs. Invariant: only changes that this node has are named. The caller computes the number of missing
+//! changes from the log positions, so that number can exceed the number of names.
 
 use meridian_index::{IndexError, Mutation, queries};
 use meridian_replicator::LogEntry;

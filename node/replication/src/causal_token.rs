@@ -1,8 +1,8 @@
 //! Delays a request until this datacenter has the writes that the request's session has seen in other datacenters
 //! (session-waits-for-token).
 //!
-//! Invariants: it waits only for the datacenters that the token names, all at once and within one limit; no peer is
-//! queried, because this datacenter knows what it has received.
+//! Invariants: A request waits only for the datacenters that its causal token names. These waits run concurrently and
+//! have the same time limit. No peer is queried, because this datacenter knows what it has received.
 
 use futures::future::try_join_all;
 use meridian_index::FALL_BACK_DATACENTER;

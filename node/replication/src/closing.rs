@@ -1,11 +1,11 @@
-//! Closed timestamps of this datacenter: a promise that nothing in this datacenter will be stamped at or below T any
-//! more (closed-before-watermark).
+//! Advances the closed timestamps of this datacenter. A closed timestamp T is a promise that nothing in this datacenter
+//! will be stamped at or below T any more (closed-before-watermark).
 //!
-//! Each node closes its own volumes, the control leader closes the registry, and `Meta` the partitions. `close_now`
-//! closes all of them at one timestamp, "now", which is above every write that any node has acknowledged.
+//! Each node closes its own volumes, the control leader closes the registry, and `Meta` closes the partitions.
+//! `close_now` closes all of them at one timestamp, "now", which is above every write that any node has acknowledged.
 //!
-//! Invariants: "now" is above what was acknowledged before the call; the volumes of an unreachable node stay open, so
-//! that W_data waits for it.
+//! Invariants: "now" is above the stamp of every write that was acknowledged before the call. The volumes of an
+//! unreachable node are not closed, so that the data watermark (W_data) waits for that node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,9 +21,9 @@ use crate::driver::Inner;
 use crate::error::reason_of;
 
 impl Inner {
-    /// Closes everything of this datacenter at "now". From then on no mutation, needle or volume of it is stamped at or
-    /// below the returned timestamp, and everything acknowledged before the call is stamped at or below it
-    /// (stamps-only-rise, closed-before-watermark).
+    /// Closes the partitions, volumes and registry of this datacenter at "now", and returns that timestamp. From then
+    /// on, every new mutation, needle or volume gets a later stamp. Everything that was acknowledged before the call is
+    /// stamped at or below the timestamp (stamps-only-rise, closed-before-watermark).
     pub async fn close_now(&self) -> Result<Timestamp, ReplicationError> {
         let datacenter = self.own();
         let own = self.clock.next_waiting().await?;
@@ -58,8 +58,8 @@ impl Inner {
             match call(deadline, request, |request| async move { client.close_node(request).await }).await {
                 Ok(reply) => Some(Timestamp::from_raw(reply.timestamp)),
                 Err(status) => {
-                    // The silent node's clock can be ignored. Other nodes now lead its groups, and their clocks are
-                    // past every write that they applied.
+                    // The clock of a node that does not respond can be ignored. Other nodes now lead its raft groups,
+                    // and their clocks are past every write that they applied.
                     tracing::debug!(node = %sibling.name, reason = reason_of(&status), "can't close a node's volumes");
                     None
                 }
@@ -86,8 +86,8 @@ pub(crate) async fn close_periodically(inner: Arc<Inner>) {
         // Also close when only other nodes have written. W_data is the minimum over all nodes, so an idle node would
         // appear as lag, and writers would be slowed.
         let others_moved = inner.siblings_moved.swap(false, Ordering::Relaxed);
-        // Keep closing while writers are delayed. They wait for the destination's next report, and it reports only when
-        // it receives news.
+        // Keep closing while writers are delayed. The delay ends only with the destination's next report, and the
+        // destination reports only after it has received something new, such as a closed timestamp.
         let has_moved = bytes_now != bytes || others_moved || inner.write_delay().is_some();
         if !has_moved && closed_at.elapsed() < limits.close_interval_idle {
             continue;

@@ -1,9 +1,10 @@
-//! The known committed lengths of this datacenter's volumes (seal-keeps-acknowledged): the last report of the primary,
-//! and what the mirrors hold. They are checked before a volume is sealed at a replica's length.
+//! Finds the known committed lengths of this datacenter's volumes (seal-keeps-acknowledged). They come from the last
+//! report of the primary and from the lengths of the mirrors. They are checked before a volume is sealed at a replica's
+//! length.
 //!
-//! Invariants: every length was committed at some time, because mirrors accept nothing else (committed-bytes-only);
-//! a datacenter that does not respond within `RESPONSE_WAIT` is ignored, which is no worse than a mirror that lags
-//! behind.
+//! Invariants: Every length was committed at some time, because mirrors accept only committed bytes
+//! (committed-bytes-only). `committed` ignores a datacenter that does not respond within `RESPONSE_WAIT`; the effect is
+//! the same as if its mirror lagged behind. `mirrored` fails in that case.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -37,7 +38,8 @@ impl Replication {
         Arc::new(Known(Arc::downgrade(&self.inner)))
     }
 
-    /// The reader that replicas are copied from when this datacenter has no replica left.
+    /// Returns a reader of the mirrors in other datacenters. It is used to recreate the replicas of a volume when this
+    /// datacenter has none left.
     pub fn mirror_reader(&self) -> Arc<dyn MirrorReader> {
         Arc::new(Known(Arc::downgrade(&self.inner)))
     }

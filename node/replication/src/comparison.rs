@@ -1,7 +1,7 @@
 //! Lets an operator start a comparison of datacenters and list its results (`comparison_worker`).
 //!
-//! Each node compares the partitions and mirrors that are on its own disks, so that a replica that differs from the
-//! others of its datacenter is found too.
+//! Each node compares the partitions and mirrors that are on its own disks, so that the comparison also finds a replica
+//! that differs from the other replicas in its datacenter.
 //!
 //! Invariants: a difference is listed with its key, and with what was done about it; a node lists at most
 //! `DIFFERENCES_LISTED_MAX` differences.
@@ -40,10 +40,11 @@ pub struct NodeComparison {
     pub node: String,
     /// Everything is compared within this time.
     pub period_seconds: u64,
-    /// Partitions and mirrors that were compared in the current cycle, and their total number.
+    /// The number of partitions and mirrors that were compared in the current cycle. `cycle_total` is the number that
+    /// the whole cycle compares.
     pub cycle_done: u64,
     pub cycle_total: u64,
-    /// The last complete cycle, in milliseconds since the Unix epoch.
+    /// When the last complete cycle began and ended, in milliseconds since the Unix epoch.
     pub last_began_ms: Option<u64>,
     pub last_ended_ms: Option<u64>,
     /// This counter and the next three cover the time since the node started.
@@ -78,7 +79,7 @@ pub struct DifferenceListing {
     pub bucket: Option<String>,
     /// The key of the object; in the catalog the name of the bucket, user or group.
     pub key: String,
-    /// The beginning of the fid, if it is a needle.
+    /// The beginning of the needle's fid; `None` if the difference is in a row.
     pub needle: Option<String>,
     /// The datacenters whose copy was wrong; empty if that is not known.
     pub wrong_in: Vec<String>,
@@ -97,7 +98,7 @@ impl DifferenceListing {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ComparisonRun {
-    /// The other datacenter; `None`: the next one that responds.
+    /// The datacenter to compare with. If `None`, the other datacenters are tried in turn until one responds.
     pub with: Option<String>,
     pub done: u64,
     pub total: u64,
@@ -113,7 +114,8 @@ pub struct ComparisonRun {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CompareRequest {
-    /// The name of the datacenter to compare with. `None`: the next one that responds.
+    /// The name of the datacenter to compare with. If `None`, the other datacenters are tried in turn until one
+    /// responds.
     #[serde(default)]
     pub datacenter: Option<String>,
 }
@@ -130,12 +132,13 @@ pub(crate) struct ComparisonState {
 pub(crate) struct ComparisonShared {
     pub listing: NodeComparison,
     pub differences: VecDeque<DifferenceListing>,
-    /// When the requested comparison began, and with which datacenter; its figures are in the listing.
+    /// When the requested comparison began, and which datacenter it compares with. Its progress is in `listing.run`.
     pub requested: Option<(Instant, Option<DatacenterId>)>,
 }
 
 impl ComparisonState {
-    /// Requests a comparison. An unfinished comparison with the same datacenter satisfies the new request too.
+    /// Requests a comparison. If a comparison with the same datacenter is still running, it continues and no new one
+    /// starts.
     pub fn start(&self, with: Option<DatacenterId>, name: Option<String>) {
         let mut shared = self.shared.lock();
         let is_running = shared.listing.run.as_ref().is_some_and(|run| !run.ended);
@@ -147,7 +150,8 @@ impl ComparisonState {
         self.wake.notify_one();
     }
 
-    /// When the last complete cycle ended, 0 for never, and the number of differences that are not repaired.
+    /// Returns the time at which the last complete cycle ended (0 if none has ended), and the number of unrepaired
+    /// differences.
     pub fn totals(&self) -> (u64, u64) {
         let shared = self.shared.lock();
         let left = shared.differences.iter().filter(|difference| !difference.repaired).count();

@@ -1,5 +1,5 @@
-//! The gRPC service `Comparison`: responds to datacenters that compare their data with that of this one, and to nodes
-//! of this datacenter that collect what was found.
+//! The gRPC service `Comparison`: it responds to other datacenters that compare their data with this datacenter's data.
+//! It also responds to nodes of this datacenter that collect the comparison results or the backlog.
 //!
 //! Invariants: the caller is checked before anything else; reads of the store run on blocking threads, at most
 //! `READS_MAX` at once; a correction is committed by the leader of its partition, and forwarded at most once.

@@ -1,11 +1,12 @@
 //! Compares the partitions and mirrors on this node with other datacenters, repeatedly, and repairs what differs.
 //!
-//! Rows are compared as `meridian_index::Comparison` directs. The live needles of mirrors are compared in
-//! `needle_comparison`. The bytes of volumes are read by `verify_worker`, on each node alone.
+//! The state machine `meridian_index::Comparison` decides which rows are compared. The live needles of mirrors are
+//! compared in `needle_comparison`. The bytes of volumes are not compared: each node verifies its own bytes in
+//! `verify_worker`.
 //!
-//! Invariants: the worker sleeps for `REST_FACTOR` times as long as its own reads took, so that clients come first; a
-//! datacenter that does not respond is skipped, and another one takes its place; a row is only corrected through its
-//! partition's raft group.
+//! Invariants: the worker sleeps for `REST_FACTOR` times as long as its own reads took, so that client requests have
+//! priority; a datacenter that does not respond is skipped, and another one takes its place; a row is only corrected
+//! through its partition's raft group.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -62,7 +63,7 @@ enum Subject {
     Mirror(VolumeId),
 }
 
-/// How far the present cycle has come. Times are in milliseconds since the Unix epoch.
+/// The progress of the current cycle. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cycle {
     began_ms: u64,
@@ -97,7 +98,8 @@ impl Cycle {
         Ok(Self { began_ms, after, last })
     }
 
-    /// The next subject, and how many were compared. `subjects` must be sorted.
+    /// Returns the next subject, and the number of subjects that this cycle has already compared. `subjects` must be
+    /// sorted.
     fn next(&self, subjects: &[Subject]) -> (Option<Subject>, usize) {
         let done = self.after.map_or(0, |after| subjects.partition_point(|subject| *subject <= after));
         (subjects.get(done).copied(), done)
@@ -118,7 +120,7 @@ struct Worker {
 }
 
 impl Replication {
-    /// Compares what is on this node with other datacenters; never returns.
+    /// Compares the partitions and mirrors on this node with other datacenters; never returns.
     pub async fn compare(self, config: CompareConfig) {
         let now_ms = self.inner.clock.wall().unix_ms();
         let file = config.file.clone();

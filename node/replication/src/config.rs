@@ -5,7 +5,8 @@ use std::time::Duration;
 use meridian_types::{DatacenterId, DatacenterName, NodeId, NodeName};
 use meridian_wire::{Dialer, LinkGate, LinkTimings, LocalNode};
 
-/// Another node, of this or another datacenter. Addresses are `HOST:PORT` and may be a proxy's: TLS checks the name.
+/// Another node, of this or another datacenter. Addresses have the form `HOST:PORT`. They may point to a proxy, because
+/// TLS verifies the node's name and not its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerNode {
     pub node: NodeId,
@@ -59,11 +60,11 @@ pub struct ReplicationLimits {
     pub long_poll: Duration,
     /// The time added to `long_poll` before the call counts as lost.
     pub call_grace: Duration,
-    /// Deadline of a call that needs no waiting.
+    /// Deadline of a call that is not a long poll.
     pub call_deadline: Duration,
     /// Deadline of a request to another node of this datacenter.
     pub sibling_deadline: Duration,
-    /// First and longest pause after a failed call.
+    /// The initial pause after a failed call, and the maximum to which the pause grows.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
     /// The size of one fetched range of a mirror. It fits two full chunks with their headers, so that no chunk is
@@ -78,8 +79,8 @@ pub struct ReplicationLimits {
     /// The maximum duration of a write. A slower write fails, because its bytes may already have been deleted as
     /// unused.
     pub write_max: Duration,
-    /// The maximum number of requests that wait at the source for bytes that are not written yet. Must be below
-    /// `BULK_CONNECTIONS_MAX`.
+    /// The maximum number of mirror range requests that wait at the source for bytes that are not written yet. Must be
+    /// below `BULK_CONNECTIONS_MAX`.
     pub mirror_waits_max: usize,
     /// The number of failed checks after which a range is parked.
     pub mirror_attempts_max: u32,

@@ -1,7 +1,8 @@
 //! Concurrent writes that lost, as recorded by this datacenter, for the operator to review. `all_conflicts` combines
 //! the records of all datacenters.
 //!
-//! Invariants: ordered by the loser's stamp, oldest first, over all partitions; a page never holds more than requested.
+//! Invariants: The conflicts of all partitions are ordered by the loser's stamp, oldest first. A page never has more
+//! conflicts than were requested.
 
 use meridian_index::{ConflictRow, LostWrite, queries};
 use meridian_meta::ReadView;
@@ -18,7 +19,8 @@ pub struct Conflict {
     pub bucket: String,
     /// Empty for a conflict about a bucket itself.
     pub key: String,
-    /// `write`, `delete`, `bucket creation`, or the name of a bucket's setting, such as `setting policy`.
+    /// What was lost: `write`, `delete`, `bucket creation`, or the name of a bucket's setting, such as
+    /// `setting policy`.
     pub lost: String,
     pub lost_size: Option<u64>,
     pub lost_etag: Option<String>,
@@ -40,7 +42,7 @@ pub struct RestoreRequest {
 }
 
 impl RestoreRequest {
-    /// The stamp of the lost write; `None` if the id has another form.
+    /// The stamp of the lost write; `None` if `id` is malformed.
     pub fn loser(&self) -> Option<Stamp> {
         stamp_of(&self.id)
     }
@@ -63,11 +65,11 @@ pub const CONFLICTS_PAGE_MAX: usize = 1000;
 #[derive(Debug, Clone, Default)]
 pub struct ConflictQuery {
     pub bucket: Option<BucketName>,
-    /// Milliseconds since the Unix epoch: losers written before it are omitted.
+    /// Omits losers that were written before this time, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
     /// The `next` of the previous page.
     pub after: Option<String>,
-    /// At most `CONFLICTS_PAGE_MAX`; larger values are reduced to it.
+    /// The maximum number of conflicts to return. Values above `CONFLICTS_PAGE_MAX` are reduced to that limit.
     pub limit: usize,
 }
 
@@ -77,7 +79,7 @@ pub struct ConflictPage {
     pub conflicts: Vec<Conflict>,
     /// The token of the next page; None at the end.
     pub next: Option<String>,
-    /// Unreachable datacenters: conflicts that only they recorded are missing here.
+    /// The datacenters that were unreachable. Conflicts that only they have recorded are missing from this page.
     #[serde(default)]
     pub not_asked: Vec<String>,
 }
@@ -218,7 +220,7 @@ fn greatest_datacenter() -> DatacenterId {
     DatacenterId::new(DatacenterId::MAX).expect("it is in range")
 }
 
-/// Up to `limit` matching rows of a partition, and one more if there is one.
+/// Returns up to `limit + 1` matching rows of a partition. The extra row shows the caller that there is another page.
 fn wanted_rows(
     view: &ReadView,
     mut after: Option<Stamp>,

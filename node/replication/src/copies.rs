@@ -19,7 +19,7 @@ use crate::health::LagState;
 use crate::sources::{LaneState, Source};
 use crate::status::ReplicationStatus;
 
-/// The most buckets whose events are counted; those of others are only logged.
+/// The maximum number of buckets whose budget events are counted. The events of further buckets are only logged.
 const BUCKETS_MAX: usize = 1024;
 
 /// The last reports of the other datacenters.
@@ -35,7 +35,8 @@ struct Reported {
 }
 
 impl KnownCopies {
-    /// Records another datacenter's W_data for this one. Zero means that it has no value to report, and is ignored.
+    /// Records up to which time the datacenter `from` has this datacenter's writes (its W_data). A value of zero is
+    /// ignored: it means that `from` has no value to report.
     pub fn report(&self, from: DatacenterId, durable_through: Timestamp, now: Timestamp) {
         if durable_through == Timestamp::ZERO {
             return;
@@ -69,7 +70,8 @@ impl KnownCopies {
     }
 }
 
-/// How often budgets delayed, refused or did not cover writes on this node since its start.
+/// Counts, since this node started, the writes that a loss budget delayed or refused, and the writes that were
+/// acknowledged although they exceeded the budget ("uncovered").
 #[derive(Default)]
 pub(crate) struct BudgetCounts(Mutex<BTreeMap<BucketId, BudgetEvents>>);
 
@@ -95,7 +97,7 @@ impl BudgetCounts {
         self.0.lock().values().cloned().collect()
     }
 
-    /// Over all buckets: waited, refused, uncovered.
+    /// Returns the numbers of delayed, refused and uncovered writes, each summed over all buckets.
     pub fn totals(&self) -> [u64; 3] {
         let counts = self.0.lock();
         let sum = |figure: fn(&BudgetEvents) -> u64| counts.values().map(figure).sum();
@@ -153,9 +155,9 @@ pub enum BudgetState {
     Held,
     /// Writes wait until another datacenter has them, so no further writes are put at risk.
     Waiting,
-    /// The datacenter reaches no other one, and refuses writes, so no further writes are put at risk.
+    /// The datacenter can't reach any other datacenter and refuses writes, so no further writes are put at risk.
     Refusing,
-    /// The datacenter reaches no other one, and accepts writes without a copy.
+    /// The datacenter can't reach any other datacenter, but accepts writes that have no remote copy.
     Exceeded,
 }
 
@@ -167,13 +169,13 @@ pub struct BudgetStatus {
     /// `refuse` or `accept`.
     pub when_unreachable: String,
     pub state: BudgetState,
-    /// The datacenter whose writes are furthest ahead of their copies.
+    /// The datacenter whose writes are replicated with the largest lag.
     pub datacenter: String,
-    /// The age of the newest state of that datacenter that is copied elsewhere. Later writes would be lost with the
-    /// datacenter. `None`: not known.
+    /// The replication lag of `datacenter`. Its writes within this time span have no remote copy yet, and would be lost
+    /// with it. `None` if the lag is unknown.
     pub uncopied_ms: Option<u64>,
-    /// Writes that waited for a copy, were refused, or were acknowledged outside of the budget, since the nodes of each
-    /// datacenter started.
+    /// This field and the next two count the writes that waited for a copy, were refused, or were acknowledged although
+    /// they exceeded the budget. They are sums over all nodes, and each node counts from its own start.
     pub waited: u64,
     pub refused: u64,
     pub uncovered: u64,
@@ -182,7 +184,7 @@ pub struct BudgetStatus {
 }
 
 impl Replication {
-    /// The budgets of all buckets that have one, by name.
+    /// Returns the status of every bucket that has a loss budget, ordered by bucket name.
     pub(crate) fn budgets(&self, status: &ReplicationStatus, reports: &[&StatusReply]) -> Vec<BudgetStatus> {
         let Ok(view) = self.inner.meta.local_view(PartitionId::CATALOG) else { return Vec::new() };
         let rows = queries::buckets(&view).unwrap_or_default();
@@ -243,8 +245,9 @@ fn mirrors_alike(report: &StatusReply) -> bool {
     report.mirrored_to.windows(2).all(|pair| pair[0].bytes == pair[1].bytes)
 }
 
-/// The age of a datacenter's newest state that is copied elsewhere, and whether it is cut off from all others. If the
-/// others store different bytes, the slowest counts.
+/// Returns the replication lag of the datacenter `writer`, and whether it is cut off from all others. `copies` is the
+/// number of other datacenters that mirror each write. If all of them do, the smallest lag is returned. Otherwise a
+/// write may be mirrored only by the slowest datacenter, so the largest lag is returned.
 fn uncopied(status: &ReplicationStatus, writer: &str, copies: usize) -> (Option<u64>, bool) {
     let cells: Vec<_> = status.lag.iter().filter(|cell| cell.from == writer).collect();
     let lags = cells.iter().map(|cell| cell.durable_ms.unwrap_or(u64::MAX));

@@ -1,9 +1,11 @@
-//! The source's side of a full copy: parts of a partition's state as of one moment, for another datacenter.
+//! The source's side of a full copy. The source takes a view of a partition, which is a snapshot of its state. Another
+//! datacenter then reads that view in parts.
 //!
 //! Invariants: A view contains every write that was acknowledged here before the view was taken. So it is never older
 //! than the caller's `count_as_empty` request (silent-member-counts-zero). A partition that is still being copied
 //! itself is not used as a source. At most `VIEWS_MAX` views are kept, and each is dropped after `VIEW_IDLE_MAX`
-//! without a read, because a view keeps the overwritten rows of all groups on disk.
+//! without a read, because while a view exists, the store can't remove the overwritten rows of any raft group from
+//! disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,9 +27,9 @@ use tonic::Status;
 
 use crate::driver::Inner;
 
-/// Views that are kept for other datacenters, over all partitions.
+/// The maximum number of views that are kept for other datacenters, over all partitions.
 const VIEWS_MAX: usize = 64;
-/// How long a view is kept after its last part.
+/// How long a view is kept after the last read from it.
 const VIEW_IDLE_MAX: Duration = Duration::from_secs(120);
 
 /// The views that other datacenters read.
@@ -87,7 +89,7 @@ pub(crate) fn hash_of(entries: &[Bytes]) -> EntryHash {
     entries.iter().fold(EntryHash::START, |hash, entry| hash.chain(entry))
 }
 
-/// Reads one part for a datacenter.
+/// Reads one part of a partition for the datacenter `reader`.
 pub(crate) async fn copy_part(
     inner: &Inner,
     reader: DatacenterId,

@@ -1,11 +1,11 @@
 //! Manages the datacenters' rows in the catalog. Adds datacenters, and reports which datacenters have received the last
 //! change of a row.
 //!
-//! The catalog's rows are authoritative. A datacenter that was configured from the start and has no row is a member;
-//! one that was added and has not copied the catalog yet is joining.
+//! The catalog's rows are authoritative. A datacenter without a row is a member if it was configured when the cluster
+//! was created. It is joining if it was added later and has not copied the catalog yet.
 //!
-//! Invariant: an id is issued once (ids-issued-once): `meridian dc add` does not use the id until every datacenter has
-//! that exact row.
+//! Invariant: an id is issued once (ids-issued-once): `meridian dc add` does not use a new id until every datacenter
+//! has the same version of the row that assigns it.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use crate::full_copy::FullCopyProgress;
 use crate::nodes::NodeEntry;
 use crate::sources::Source;
 
-/// From this level on all nodes understand the rows of datacenters.
+/// The first feature level at which nodes understand datacenter rows.
 pub(crate) const DATACENTERS_LEVEL: FeatureLevel = FeatureLevel(2);
 /// How long a change of a datacenter's row may take, including elections, and the pause between two attempts.
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -53,7 +53,8 @@ pub struct DatacenterEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedDatacenter {
     pub id: u8,
-    /// The raw timestamp of its row: a different value later means that another command got the id.
+    /// The raw timestamp of the datacenter's row. If the row later has a different timestamp, a concurrent command has
+    /// taken the same id.
     pub changed: u64,
     /// The other datacenters, with the addresses at which the new datacenter reaches their nodes.
     pub others: Vec<DatacenterEntry>,
@@ -70,7 +71,7 @@ pub struct DatacenterListing {
     pub nodes: Vec<String>,
     /// The raw timestamp of the last change; 0 for a datacenter that is a member from the start.
     pub changed: u64,
-    /// The datacenters that do not know this change yet, with the reason.
+    /// The datacenters that have not confirmed the last change yet, each with the reason.
     pub waits_for: Vec<String>,
     /// The progress of its full copy from the other datacenters.
     pub copy: Option<FullCopyProgress>,
@@ -97,14 +98,15 @@ impl Inner {
     }
 
     /// Whether the catalog has a row of a datacenter. Rows are written only once all datacenters understand them, so a
-    /// datacenter with a row runs no release older than `DATACENTERS_LEVEL`.
+    /// datacenter with a row supports at least `DATACENTERS_LEVEL`.
     pub(crate) fn has_row(&self, datacenter: DatacenterId) -> bool {
         let view = self.meta.local_view(PartitionId::CATALOG).ok();
         view.is_some_and(|view| queries::datacenter(&view, datacenter).is_ok_and(|row| row.is_some()))
     }
 
-    /// Whether this datacenter and all others but `changed` understand the rows, as far as they have reported.
-    /// Datacenters that have not reported are ignored, so that a second lost datacenter can't block the change.
+    /// Whether all datacenters except `changed` understand datacenter rows, according to the feature levels that they
+    /// have reported. Datacenters that have not reported are ignored, so that a second lost datacenter can't block the
+    /// change.
     fn understands_rows(&self, changed: DatacenterId) -> bool {
         let levels = self.feature_levels.lock();
         let mut others = levels.iter().filter(|(other, _)| **other != changed);
@@ -139,8 +141,8 @@ impl Replication {
         self.inner.state_of(self.inner.own())
     }
 
-    /// Whether all partitions here have committed the decision to copy, so that none of them serves requests while it
-    /// is incomplete.
+    /// Whether all partitions here have committed the start of the full copy. From then on, none of them serves
+    /// requests while it is incomplete.
     pub fn is_copy_decided(&self) -> bool {
         let mut here = self.inner.meta.partitions().filter(|partition| self.inner.meta.is_here(*partition));
         here.all(|partition| self.inner.copy_row(partition).is_some())
@@ -286,8 +288,8 @@ impl Replication {
     pub async fn change_datacenter(&self, row: DatacenterRow, before: Option<Stamp>) -> Result<(), ReplicationError> {
         let (inner, name) = (&self.inner, row.name.to_string());
         let (request, until) = (meridian_env::entropy::request_id(), Instant::now() + CHANGE_WAIT_MAX);
-        // If the row already exists, all datacenters understand it. Otherwise wait, because the reported feature levels
-        // are still rising shortly after a start.
+        // If the row already exists, all datacenters understand it. Otherwise wait until they all report a sufficient
+        // feature level. Shortly after a start, the reported levels may still be too low.
         while before.is_none() && !inner.understands_rows(row.id) {
             if Instant::now() + CHANGE_PAUSE >= until {
                 let reason = "a datacenter runs an older release: upgrade all nodes first".to_owned();
@@ -384,7 +386,8 @@ fn not_agreed(row: &DatacenterRow, known: &[Known]) -> Vec<String> {
     waits.collect()
 }
 
-/// The catalog's form of a node. Other datacenters reach it at its outside addresses.
+/// Converts a node to its form in the catalog. The catalog stores the node's outside addresses, because other
+/// datacenters connect to those.
 fn row_node(node: &NodeEntry) -> Result<DatacenterNode, String> {
     let name = node.name.parse().map_err(|error| format!("node {:?}: {error}", node.name))?;
     if node.id == 0 {
@@ -402,7 +405,7 @@ fn row_node(node: &NodeEntry) -> Result<DatacenterNode, String> {
     })
 }
 
-/// The catalog's form of a node of which only the configuration is known.
+/// Converts a node that is known only from the configuration to its form in the catalog.
 fn configured(node: PeerNode) -> DatacenterNode {
     DatacenterNode {
         id: node.node,

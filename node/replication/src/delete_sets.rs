@@ -1,10 +1,10 @@
-//! Brings the deletes of each volume to every node that holds a copy: mirrors in other datacenters, and the other
+//! Replicates the deletes of each volume to every node that holds a copy: mirrors in other datacenters, and the other
 //! replicas of the volume's own datacenter.
 //!
 //! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node requests the number of deletes
-//! of each volume from all nodes that hold replicas, and fetches the deletes that it has not applied yet. After a start
-//! it fetches all of them again, which is harmless, because applying a delete twice changes nothing. So a copy has
-//! every delete soon after a network partition ends, however long it lasted.
+//! of each volume from all nodes that hold replicas, and fetches the deletes that it has not applied yet. After a
+//! restart a node fetches all deletes again, which is harmless, because applying a delete twice changes nothing. So a
+//! copy has every delete soon after a network partition ends, however long it lasted.
 //!
 //! Invariants: only the volume's own datacenter is queried; a volume whose deletes could not be fetched is requested
 //! again; nothing is fetched while nothing has changed.
@@ -53,7 +53,8 @@ pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64) -> Bytes {
     encoded.freeze()
 }
 
-/// The token, and the volumes of `owner` with their deletes. None when the bytes are not such a list.
+/// Decodes the output of `encode_counts`: the token, and the number of deletes of each volume. Returns `None` if the
+/// bytes are malformed, or if a volume does not belong to `owner`.
 fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCount>)> {
     let (token, rest) = bytes.split_first_chunk::<TOKEN_SIZE>()?;
     let (entries, rest) = rest.as_chunks::<COUNT_SIZE>();
@@ -71,9 +72,9 @@ fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCo
 struct Holder {
     owner: DatacenterId,
     bulk: Arc<BulkClient>,
-    /// Identifies the last list whose deletes are all here.
+    /// The token of the last list of counts for which all deletes were fetched.
     known: u64,
-    /// How many deletes of each volume were fetched from this node since the start.
+    /// How many deletes of each volume were fetched from the holder since the local node started.
     taken: BTreeMap<(VolumeId, FileGeneration), u64>,
 }
 

@@ -1,11 +1,13 @@
 //! Each node's view of the datacenters that are leaving the cluster or were lost.
 //!
-//! The catalog lists these datacenters. Nothing more is accepted from a lost datacenter, except data that another
-//! survivor has from it. The mirrors of a forgotten datacenter stay, and survivors complete them from each other. A
-//! datacenter that leaves, or that learns that it was given up, accepts no writes.
+//! The catalog lists these datacenters. Nothing more is accepted directly from a lost datacenter, but its data is still
+//! fetched from other survivors. The mirrors of a forgotten datacenter stay, and survivors complete them from each
+//! other. A datacenter that leaves, or that learns that the others have given it up (declared it lost), accepts no
+//! writes.
 //!
-//! This module makes no decisions. `forgetting` and `leaving` make them, at an operator's request. Invariant: a
-//! datacenter counts as given up only after every batch already received from it has been applied or dropped.
+//! This module does not change the state of a datacenter. `forgetting` and `leaving` do that, at an operator's request.
+//! Invariant: a datacenter counts as given up only after every batch already received from it has been applied or
+//! dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,13 +25,13 @@ use crate::source_map::SourceMap;
 use crate::sources::Source;
 use crate::{PeerDatacenter, PeerNode, blob_lane};
 
-/// How often the rows are read.
+/// How often the datacenter rows of the catalog are read.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after a datacenter is declared lost a batch already received from it may still be committed. This covers
-/// the deadline of a proposal, plus time for the other nodes here to read the row.
+/// A batch that was received from a datacenter may still be committed for this long after the datacenter is declared
+/// lost. This covers the deadline of a proposal, plus time for the other nodes here to read the row.
 const LATE_BATCHES_MAX: Duration = Duration::from_secs(15);
-/// How long after a node starts refusing writes a write that it accepted earlier may still be committed. This exceeds
-/// the time for which a mutation is retried.
+/// A write that a node has accepted may still be committed for this long after the node starts refusing writes. This
+/// exceeds the time for which a mutation is retried.
 const LATE_WRITES_MAX: Duration = Duration::from_secs(12);
 /// How often the leader of the control group checks whether volumes need other mirrors.
 const MIRRORS_INTERVAL: Duration = Duration::from_secs(10);
@@ -42,12 +44,13 @@ const ADOPTED_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct Departures {
     /// When this node stopped accepting data directly from each lost datacenter.
     given_up: Mutex<BTreeMap<DatacenterId, Instant>>,
-    /// Forgotten datacenters with mirrors here, which are completed from those of the other survivors.
+    /// The forgotten datacenters whose volumes have mirrors here. These mirrors are completed from the mirrors of the
+    /// other survivors.
     pub adopted: SourceMap,
     /// The volumes of forgotten datacenters that a single-node datacenter has to mirror. With several nodes, the
     /// control group tracks them.
     given: Mutex<BTreeSet<VolumeId>>,
-    /// The surviving lengths of the volumes of a lost datacenter, as last agreed.
+    /// For each lost datacenter, the length of each volume that survives in a mirror, as the survivors last agreed.
     lengths: Mutex<BTreeMap<DatacenterId, Arc<BTreeMap<VolumeId, u64>>>>,
     /// This datacenter leaves the cluster, and accepts no writes.
     is_leaving: AtomicBool,
@@ -56,7 +59,8 @@ pub(crate) struct Departures {
 }
 
 impl Departures {
-    /// Whether nothing more of a datacenter can be applied, except what other survivors have.
+    /// Whether a datacenter was declared lost so long ago that no batch received directly from it can still be applied.
+    /// Its data can then arrive only from other survivors.
     pub fn is_given_up(&self, datacenter: DatacenterId) -> bool {
         self.given_up.lock().get(&datacenter).is_some_and(|since| since.elapsed() >= LATE_BATCHES_MAX)
     }
@@ -104,7 +108,7 @@ impl Inner {
         }
     }
 
-    /// Applies the state of this datacenter from the catalog.
+    /// Starts or stops refusing writes, according to this datacenter's state in the catalog.
     pub(crate) fn follow_own_state(&self, state: DatacenterState) {
         self.departures.set_leaving(state == DatacenterState::Leaving);
         if !state.is_accepted() {
@@ -120,7 +124,7 @@ impl Inner {
         }
     }
 
-    /// Another datacenter, including one that was forgotten and whose mirrors are here.
+    /// Returns the `Source` of another datacenter. Also finds a forgotten datacenter whose volumes have mirrors here.
     pub(crate) fn source_or_adopted(&self, datacenter: DatacenterId) -> Option<Arc<Source>> {
         self.sources.get(datacenter).or_else(|| self.departures.adopted.get(datacenter))
     }
@@ -194,7 +198,8 @@ fn adopt(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     }
 }
 
-/// Checks periodically whether volumes need other mirrors: those of this datacenter, and those of forgotten ones.
+/// Checks periodically whether volumes need mirrors in different datacenters. The check covers the volumes of this
+/// datacenter and the volumes of forgotten datacenters.
 async fn renew_mirrors(inner: Arc<Inner>) {
     let mut adopted_at = Instant::now();
     loop {
@@ -217,8 +222,8 @@ async fn renew_mirrors(inner: Arc<Inner>) {
     }
 }
 
-/// Adds a local mirror of each volume of a forgotten datacenter that has only one mirror, if this datacenter is
-/// responsible for it.
+/// Finds the volumes of a forgotten datacenter that have only one mirror. Adds a second mirror here for those volumes
+/// that `Survivors::further_mirrors` assigns to this datacenter.
 async fn adopt_further(inner: &Inner, forgotten: &Source) {
     let volumes = inner.survivors_of(forgotten.id()).await.0.further_mirrors(inner.own());
     if volumes.is_empty() {

@@ -1,9 +1,9 @@
 //! Support for `meridian drill`, which closes the links of one datacenter for a while, and lists exactly which of its
 //! writes the other datacenters are missing.
 //!
-//! The state "closed" is a lease: it ends by itself unless the command renews it, so that a datacenter is never cut off
-//! for longer than `LINKS_CLOSED_MS_MAX` after the command has died. It is not stored: a node that restarts during a
-//! drill is closed again at the next renewal.
+//! The links are closed under a lease: they open again unless the command renews the lease, so that a datacenter is
+//! never cut off for longer than `LINKS_CLOSED_MS_MAX` after the command has died. The lease is not stored on disk. If
+//! a node restarts during a drill, its links are open until the next renewal.
 //!
 //! Invariants: no setting of the machine's network is changed; clients of the closed datacenter are served; every node
 //! reports the log positions of the whole datacenter.
@@ -44,7 +44,7 @@ pub(crate) struct ClosedLinks(Mutex<Option<Instant>>);
 pub struct LinksRequest {
     /// The links open by themselves after this time, at most `LINKS_CLOSED_MS_MAX`; 0 opens them now.
     pub for_ms: u32,
-    /// The links are already closed, and only the time is extended.
+    /// True if the links are already closed, and the request only renews the lease.
     #[serde(default)]
     pub renews: bool,
 }
@@ -54,8 +54,9 @@ pub struct LinksRequest {
 pub struct LinksReport {
     pub datacenter: String,
     pub is_closed: bool,
-    /// Everything that the datacenter acknowledged before its links were closed is stamped at or below this, and
-    /// everything that it accepts later is stamped above. A raw timestamp; 0 for a renewal.
+    /// A raw timestamp. Everything that the datacenter acknowledged before its links were closed is stamped at or below
+    /// it, and everything that the datacenter accepts later is stamped above it. It is 0 if the request renewed the
+    /// lease or opened the links.
     pub through: u64,
     /// The clock of the datacenter after the change, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -66,7 +67,8 @@ pub struct LinksReport {
 /// A position in the log of one partition: partition, incarnation, sequence.
 pub type DrillPlace = (u16, u32, u64);
 
-/// What a datacenter has of another one's writes, or of its own. Field names are part of the API.
+/// How far a datacenter has received the writes of one origin. The origin may be the datacenter itself. Field names are
+/// part of the API.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct DrillPosition {
     pub datacenter: String,
@@ -88,7 +90,7 @@ pub struct WritesRequest {
     pub through: u64,
 }
 
-/// A part of the writes.
+/// One page of the listed writes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct WritesReport {
     pub writes: Vec<DrillWrite>,
@@ -109,7 +111,7 @@ pub struct DrillWrite {
     /// The object's key, or the name of a user or group.
     pub key: String,
     pub size: u64,
-    /// The volumes of its bytes, each with the end of its last byte there.
+    /// The volumes that store the write's bytes, each with the end offset of these bytes in the volume.
     pub volumes: Vec<(u32, u64)>,
 }
 
@@ -157,7 +159,7 @@ fn open_links(inner: &Inner) {
     }
 }
 
-/// Handles the request from another node of this datacenter.
+/// Closes or opens this node's links at the request of another node of this datacenter.
 pub(crate) async fn close_node_links(inner: &Arc<Inner>, for_ms: u32) -> Result<CloseLinksReply, ReplicationError> {
     set_links(inner, for_ms);
     Ok(CloseLinksReply { timestamp: inner.clock.next_waiting().await?.raw() })
@@ -200,7 +202,7 @@ impl Replication {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    /// How much this datacenter has of the writes of `of`.
+    /// Reports how far this datacenter has received the writes of the datacenter named `of`.
     ///
     /// # Errors
     /// `NoSuchDatacenter`; a partition can't be read.
@@ -228,7 +230,7 @@ impl Replication {
         Ok(position)
     }
 
-    /// The acknowledged writes of this datacenter after the given positions, in parts.
+    /// The acknowledged writes of this datacenter after the given positions, one page at a time.
     ///
     /// # Errors
     /// A partition can't be read, or an entry is damaged.
@@ -259,7 +261,7 @@ impl Replication {
     }
 }
 
-/// The next entries of a log, up to a stamp.
+/// Reads the next writes after a position in this datacenter's log. Writes stamped after `through` are omitted.
 fn writes_behind(
     view: &dyn KvRead,
     catalog: &dyn KvRead,

@@ -48,7 +48,8 @@ use crate::{
 /// How often this node's clock is compared with those of its peers.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A destination's report older than this is not passed on, because the destination may have been silent since.
+/// A destination's lag report that is older than this is not passed on to the other nodes here, because the destination
+/// may have stopped responding since then.
 const TOLD_AGE_MS_MAX: u64 = 500;
 
 /// The running driver; clones share it.
@@ -70,20 +71,21 @@ pub(crate) struct Inner {
     pub siblings: Siblings,
     /// Wakes `report_periodically` before its interval ends.
     pub report_now: Notify,
-    /// Incremented when this datacenter's volumes or registry have news for peers.
+    /// Incremented when this datacenter's volumes or registry change in a way that other datacenters must learn.
     pub volumes_moved: watch::Sender<u64>,
-    /// When each datacenter's last pull got a response with news.
+    /// When this node last responded to a log pull of each datacenter.
     pub responded: Mutex<BTreeMap<DatacenterId, tokio::time::Instant>>,
     /// Incremented when a volume of this node changes in a way that the other nodes of this datacenter must learn.
     pub node_volumes_moved: watch::Sender<u64>,
     pub observed: Observed,
     /// The last watermark reports of this node, with `reported_at` cleared.
     reported: Mutex<Vec<NodeReport>>,
-    /// Set when the node stops: calls that wait here for news return at once.
+    /// Set when the node stops: long polls that this node is serving then return immediately.
     pub stopping: watch::Sender<bool>,
-    /// The lags that the destinations of our own writes report.
+    /// The replication lags that other datacenters report for this datacenter's writes.
     pub pressure: Mutex<WritePressure>,
-    /// The lags reported to this node directly, with their times, for the other nodes of this datacenter.
+    /// The lag reports that this node received directly, each with its time of arrival. They are passed on to the other
+    /// nodes of this datacenter.
     lags: Mutex<BTreeMap<DatacenterId, (u64, u64)>>,
     /// A raw timestamp at or after the last write to this datacenter's volumes, as far as this node knows.
     pub bytes_moved_at: AtomicU64,
@@ -97,23 +99,25 @@ pub(crate) struct Inner {
     pub session: RequestId,
     /// Set when a peer remembers a later boot of this node than its disk records.
     pub went_back: watch::Sender<Option<RememberedBoot>>,
-    /// The last closed timestamp that was set for a write that waits for other datacenters. The lock is held while the
-    /// timestamp is advanced.
+    /// The last closed timestamp that was set on behalf of a write waiting for remote acknowledgement. The lock is held
+    /// while the timestamp is advanced.
     pub closed_for_acks: tokio::sync::Mutex<Timestamp>,
     pub forwards: Forwards,
-    /// What the others have of this datacenter's writes, as they reported.
+    /// Which of this datacenter's writes the other datacenters have, according to their reports.
     pub known_copies: KnownCopies,
     pub budget_counts: BudgetCounts,
     /// Until when this node's links to other datacenters are closed.
     pub links_closed: ClosedLinks,
-    /// The copies of partitions from other datacenters, and the views that other datacenters read here.
+    /// The state of full copies from other datacenters. `copy_views` holds the views that other datacenters read for
+    /// their own full copies.
     pub copies: CopyState,
     pub reported_members: ReportedMembers,
     pub rebuilding: RebuildState,
     pub copy_views: CopyViews,
-    /// When each member last responded. Logs are cut for members that are away.
+    /// When each member last responded. Logs that grow too large are truncated even if an unreachable member still
+    /// needs them.
     pub log_cuts: LogCuts,
-    /// What waits for reclaim.
+    /// The superseded rows that wait for reclaim.
     pub reclaim: ReclaimState,
     /// The progress of the verification of this node's volumes.
     pub verification: VerificationState,
@@ -211,9 +215,9 @@ impl Replication {
         Ok(Self { inner, tasks: Arc::new(Mutex::new(tasks)) })
     }
 
-    /// Sets the other datacenters, with their nodes and the replicas of their partitions. A new one counts as having
-    /// nothing until it has reported (silent-member-counts-zero). One that is no longer named is neither pulled from
-    /// nor waited for.
+    /// Sets the other datacenters, with their nodes and the replicas of their partitions. A new datacenter is assumed
+    /// to have no data until it has reported (silent-member-counts-zero). If a datacenter is no longer in `others`,
+    /// this node stops pulling from it and stops waiting for it.
     ///
     /// # Errors
     /// An address or a name is not valid. The datacenters earlier in the list are still applied.
@@ -257,9 +261,9 @@ impl Replication {
         self.inner.write_delay()
     }
 
-    /// Waits until a peer reports, after the start, that this node's disk went back in time, and returns the boot that
-    /// the peer remembers. Otherwise never returns. No stamp is issued from then on, and the next start has to renew
-    /// volumes and logs (rollback-detected).
+    /// Waits until a peer reports to the running node that the node's disk was restored from an older copy. Returns the
+    /// boot that the peer remembers. Never returns if no peer reports this. After such a report no stamp is issued, and
+    /// the next start has to renew volumes and logs (rollback-detected).
     pub async fn disk_went_back(&self) -> RememberedBoot {
         let mut change = self.inner.went_back.subscribe();
         match change.wait_for(Option::is_some).await.map(|change| *change) {
@@ -268,7 +272,8 @@ impl Replication {
         }
     }
 
-    /// Ends all calls that wait here for news, and future ones at once, so that the port can be closed.
+    /// Ends all long polls that this node is serving, and makes future ones return immediately, so that the port can be
+    /// closed.
     pub fn end_waits(&self) {
         self.inner.stopping.send_replace(true);
     }
@@ -347,9 +352,9 @@ impl Inner {
         self.pressure.lock().delay(self.monotonic_ms())
     }
 
-    /// Records a destination's report of its W_data for this datacenter. Zero means that the destination is stopped
-    /// rather than slow. This node passes the report on to the other nodes here. It does so immediately if the lag may
-    /// delay writers.
+    /// Records up to which time a destination has this datacenter's writes (its W_data). Zero means that replication to
+    /// the destination is blocked rather than slow. This node passes the report on to the other nodes here. It does so
+    /// immediately if the lag may delay writers.
     pub fn receive_lag(&self, destination: DatacenterId, durable_through: u64) {
         self.apply_lag(destination, durable_through);
         self.lags.lock().insert(destination, (self.monotonic_ms(), durable_through));
@@ -368,15 +373,16 @@ impl Inner {
         fresh.map(|(destination, (_, durable_through))| (*destination, *durable_through)).collect()
     }
 
-    /// Applies a destination's W_data for this datacenter, reported to this node or another one here. It determines how
-    /// long writers wait. Zero means that the lag is not caused by speed, and slows no write.
+    /// Updates the delay of writes from a destination's W_data for this datacenter. The destination may have reported
+    /// the value to any node here. Zero means that replication is blocked rather than slow, and delays no write.
     pub fn apply_lag(&self, destination: DatacenterId, durable_through: u64) {
         self.known_copies.report(destination, Timestamp::from_raw(durable_through), self.clock.wall());
         let age_ms = (durable_through > 0).then(|| self.clock.wall().ms_since(Timestamp::from_raw(durable_through)));
         self.pressure.lock().report(self.monotonic_ms(), destination, age_ms);
     }
 
-    /// What this datacenter reports to a source as its lag: W_data, or zero when something other than speed delays it.
+    /// Returns the value that this datacenter reports to a source as its lag. This is W_data, or zero if replication is
+    /// blocked rather than slow, for example by a parked range or a held stream.
     pub fn own_lag(&self, source: &Source) -> u64 {
         if self.state_of(self.own()) != DatacenterState::Member {
             return 0; // a full copy of old data must not delay writers
@@ -426,8 +432,8 @@ impl Inner {
         let applied = led.filter_map(|p| Some((p, self.cursor(p, source.id()).ok()?.applied_through))).collect();
         let meta = self.meta_watermark(source.id());
         let mut facts = source.facts.lock();
-        // With several nodes, W_meta must not limit this node's W_data. It is applied later, when the reports of all
-        // nodes are combined.
+        // With several nodes, W_meta must not limit this node's W_data. That limit is applied later, when the reports
+        // of all nodes are combined.
         facts.watermark.set_meta(if self.siblings.is_empty() { meta } else { Timestamp::MAX });
         let held = facts.streams.iter().find_map(|(partition, state)| match state {
             StreamState::Held { reason, .. } => Some(format!("partition {partition}: {reason}")),
@@ -451,8 +457,9 @@ impl Inner {
         source.facts.lock().clock.offset_ms(self.monotonic_ms(), self.clock.wall().unix_ms())
     }
 
-    /// stamps-below-durable-bound: a clock that most peers disagree with issues no stamps. The only node of a cluster
-    /// has no peer, and accepts its clock as it is (`clocks-need-a-witness`).
+    /// Compares this node's clock with the clocks of its peers. If most peers disagree with it, the clock issues no
+    /// stamps (stamps-below-durable-bound). The only node of a cluster has no peer, and accepts its clock as it is
+    /// (`clocks-need-a-witness`).
     fn check_clock(&self) {
         if self.sources.is_empty() && self.siblings.is_empty() {
             return self.clock.accept_wall();
@@ -465,7 +472,7 @@ impl Inner {
     }
 }
 
-/// Begins to pull from another datacenter, whose mirrors here are complete through `data`.
+/// Starts pulling from another datacenter. The local mirrors of its volumes are complete through `data`.
 fn start_source(
     inner: &Arc<Inner>,
     tasks: &mut JoinSet<()>,
@@ -507,8 +514,8 @@ async fn check_clock_periodically(inner: Arc<Inner>) {
     }
 }
 
-/// Commits this datacenter's watermarks for the others, at most once per interval, and at once when a caller waits for
-/// it (status-from-destination).
+/// Commits this node's watermarks for each source (status-from-destination). This happens at most once per interval, or
+/// immediately when a caller waits for a report.
 async fn report_periodically(inner: Arc<Inner>) {
     loop {
         let _ = tokio::time::timeout(inner.config.limits.report_interval, inner.report_now.notified()).await;

@@ -1,4 +1,5 @@
-//! Errors of the driver as a whole. Failures of single calls are part of a link's state, not errors.
+//! Errors of the driver as a whole. The failure of a single replication call is not returned as an error. It is
+//! recorded in the state of its link.
 
 use meridian_types::DatacenterId;
 

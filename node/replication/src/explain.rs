@@ -1,4 +1,5 @@
-//! `replication explain`: which version of one key each datacenter has, where its bytes are, and which version wins.
+//! Implements `replication explain`, which shows which version of one key each datacenter has, where its bytes are, and
+//! which version wins.
 
 use bytes::Bytes;
 use futures::future::join_all;

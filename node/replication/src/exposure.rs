@@ -1,10 +1,10 @@
-//! What would be lost with a datacenter: its acknowledged writes that no other datacenter has completely, and its bytes
-//! that are not stored elsewhere.
+//! Computes what would be lost with a datacenter: its acknowledged writes that no other datacenter has completely, and
+//! its bytes that are not stored elsewhere.
 //!
-//! Computed from reports alone. The datacenter's own report gives what it has acknowledged, and each destination's
-//! report gives what is complete there (status-from-destination). This module does no I/O. Invariants: both figures are
-//! upper bounds, but cover only writes acknowledged before the datacenter made its report; a destination without a
-//! report is assumed to have nothing.
+//! Both figures are computed from status reports alone. The datacenter's own report says what it has acknowledged, and
+//! each destination's report says what has arrived there completely (status-from-destination). This module does no I/O.
+//! Invariants: both figures are upper bounds, but cover only writes acknowledged before the datacenter made its report;
+//! a destination without a report is assumed to have nothing.
 
 use std::collections::BTreeMap;
 
@@ -25,18 +25,20 @@ pub(crate) fn backlog_of(destination: &StatusReply, source: &StatusReply, to: Da
     (entries.fold(0, u64::saturating_add), bytes)
 }
 
-/// `own` is the report of the datacenter in question, `others` are those of the other members.
+/// Computes what would be lost with the datacenter `id`. `own` is its report, and `others` are the reports of the other
+/// members.
 pub(crate) fn exposed(id: DatacenterId, own: &StatusReply, others: &BTreeMap<DatacenterId, &StatusReply>) -> Exposed {
     let reports: BTreeMap<DatacenterId, HoldingReport> =
         others.iter().map(|(other, reply)| (*other, holding(reply))).collect();
     meridian_replicator::exposed(id, &holding(own), &reports.iter().map(|(other, report)| (*other, report)).collect())
 }
 
-/// What a datacenter's report says of its data, and of its copies of others.
+/// Extracts from a datacenter's report what it stores: its own data, and its copies of other datacenters' data.
 fn holding(reply: &StatusReply) -> HoldingReport {
     let bytes = |to: &DatacenterBytes| Some((id_of(to.datacenter)?, to.bytes));
     let mirrored_to: BTreeMap<DatacenterId, u64> = reply.mirrored_to.iter().filter_map(bytes).collect();
-    // An older release does not say its total. The total is at least what any one datacenter has to mirror.
+    // An older release does not report the total size of its volumes. The total is at least what any one datacenter has
+    // to mirror.
     let volume_bytes = reply.volume_bytes.max(mirrored_to.values().copied().max().unwrap_or(0));
     let copies = |source: &SourceStatus| {
         let (applied, durable) = (sequences(&source.applied), sequences(&source.durable));

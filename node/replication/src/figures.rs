@@ -20,7 +20,7 @@ pub struct Figures {
     pub links: Vec<LinkFigures>,
     /// The estimated size of this datacenter's own log, kept for others.
     pub log_bytes: u64,
-    /// Concurrent writes that are recorded as lost.
+    /// The number of recorded conflicts: writes that lost against a concurrent write.
     pub conflicts: u64,
     /// The number of overwritten or deleted versions and parts that wait for reclaim. The next two fields give their
     /// bytes, and the number reclaimed since the node started.
@@ -32,7 +32,8 @@ pub struct Figures {
     /// Reads that were proxied to other nodes or datacenters, since the start.
     pub proxied_ok: u64,
     pub proxied_failed: u64,
-    /// Writes that loss budgets delayed, refused, or did not cover, since the start.
+    /// The numbers of writes since the start that a loss budget delayed, that it refused, and that were acknowledged
+    /// although they exceeded it.
     pub budget_writes: [u64; 3],
 }
 
@@ -48,7 +49,7 @@ pub struct LinkFigures {
     pub pending_entries: u64,
     pub pending_bytes: u64,
     pub parked: u64,
-    /// Its clock minus this node's.
+    /// The source's clock minus this node's clock.
     pub clock_offset_ms: Option<i64>,
 }
 

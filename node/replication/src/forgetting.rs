@@ -1,12 +1,13 @@
-//! Forgets a datacenter. The survivors agree on which of its data any of them has. The writes whose bytes are lost are
-//! listed, and their keys fall back to complete versions. After that, nothing waits for the datacenter any more.
+//! Forgets a datacenter. First the surviving datacenters agree on which of its data still exists in at least one of
+//! them. The writes whose bytes are lost are listed, and their keys fall back to complete versions. After that, nothing
+//! waits for the datacenter any more.
 //!
 //! Each step is a separate request, so that the operator's command can show progress, and can save the list of lost
 //! writes before anything is changed. Each step may be repeated, at any node of any survivor. The state is in the
 //! catalog: *lost* from the first step on, *forgotten* after the last.
 //!
-//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`); the lost datacenter counts for
-//! the stable times until every survivor has applied all fall-backs (`forgotten-leaves-last`).
+//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`); the stable times keep
+//! including the lost datacenter until every survivor has applied all fall-backs (`forgotten-leaves-last`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use crate::service::await_watermark;
 
 /// The deadline for a survivor's report. It is long because the survivor reads every partition.
 const REMAINS_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a search waits for the writes of the other survivors.
+/// How long the search for lost writes waits until the writes of the other survivors have arrived here.
 const OTHERS_MAX: Duration = Duration::from_secs(30);
 /// How long a request waits until the others have applied the local logs, and the pause between two checks.
 const HEADS_MAX: Duration = Duration::from_secs(5);
@@ -42,9 +43,10 @@ const HEADS_PAUSE: Duration = Duration::from_millis(200);
 const ROWS_IN_STEP: usize = 10_000;
 const PAGE_TIME: Duration = Duration::from_secs(3);
 const WRITES_IN_PAGE: usize = 1000;
-/// How long a fall-back waits for a write freeze, left by the deletion or the move of a bucket, to be lifted.
+/// How long a fall-back waits for a write freeze to be lifted. An unfinished deletion of a bucket, or an unfinished
+/// move of its home, can leave such a freeze.
 const FROZEN_MAX: Duration = Duration::from_secs(30);
-/// Fall-backs that are proposed at once.
+/// The maximum number of fall-backs that are proposed concurrently.
 const FALL_BACKS_AT_ONCE: usize = 64;
 
 /// Names a datacenter, and where to continue. Field names are part of the API.
@@ -52,13 +54,14 @@ const FALL_BACKS_AT_ONCE: usize = 64;
 #[serde(deny_unknown_fields)]
 pub struct DepartureRequest {
     pub name: String,
-    /// `next` of the page before.
+    /// The value of `next` from the previous page.
     #[serde(default)]
     pub after: Option<String>,
     /// Only reports what would happen.
     #[serde(default)]
     pub dry_run: bool,
-    /// All lost datacenters, including `name`. They need not confirm the loss. Empty if `name` is leaving.
+    /// All lost datacenters, including `name`. These datacenters do not have to confirm that `name` is unreachable.
+    /// Empty if `name` is leaving.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_lost: Vec<String>,
 }
@@ -76,7 +79,7 @@ pub struct DepartureProgress {
     pub name: String,
     /// `member`, `leaving`, `lost` or `forgotten`.
     pub state: String,
-    /// What the next step waits for; empty if it can be taken.
+    /// What the next step waits for; empty if that step can run now.
     pub waits_for: Vec<String>,
     /// The survivors have every write that the datacenter acknowledged up to this time, in milliseconds since the Unix
     /// epoch. Some later writes may be lost without a trace.
@@ -91,7 +94,7 @@ pub struct DepartureProgress {
     pub homes: Vec<String>,
 }
 
-/// A write whose bytes no survivor has completely; a line of the list of `meridian dc forget`.
+/// A write of which no survivor has all bytes. It is one line in the list that `meridian dc forget` produces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostWriteListing {
     pub bucket: String,
@@ -119,7 +122,7 @@ pub struct OlderVersion {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostWritePage {
     pub writes: Vec<LostWriteListing>,
-    /// `after` of the next request; `None` at the end.
+    /// The value to pass as `after` in the next request; `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -130,7 +133,7 @@ pub struct FallBackPage {
     pub next: Option<String>,
 }
 
-/// A place in the search: a partition, and its last row that was looked at.
+/// A position in the search for lost writes: a partition, and the last row that was read in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
     partition: PartitionId,
@@ -181,8 +184,8 @@ impl Inner {
         })
     }
 
-    /// The reports of all datacenters that take part, except `datacenter` and others that are lost, with the reasons
-    /// for missing ones.
+    /// Queries each survivor for the data that it has from `datacenter`. The survivors are all datacenters except
+    /// `datacenter` and those that are lost. Also returns, for each survivor without a report, the reason.
     pub(crate) async fn survivors_of(&self, datacenter: DatacenterId) -> (Survivors, BTreeMap<DatacenterId, String>) {
         let others = self
             .sources
@@ -207,7 +210,7 @@ impl Inner {
 }
 
 impl Inner {
-    /// Whether a datacenter is gone, and everything that any other one has of its logs is here.
+    /// Whether a datacenter is lost or forgotten, and this datacenter has all of its log entries that any survivor has.
     pub(crate) async fn has_final_log(&self, datacenter: DatacenterId) -> bool {
         match self.state_of(datacenter) {
             DatacenterState::Forgotten => true,
@@ -249,11 +252,12 @@ impl Replication {
     }
 
     /// Declares a datacenter lost. From now on the others accept nothing from it, and refuse its requests. A datacenter
-    /// in the state `leaving` may still respond. Any other must be unreachable from every member, and each member has
-    /// to confirm that. A dry run only returns what would be lost.
+    /// in the state `leaving` may still respond. A datacenter in any other state must be unreachable from every member,
+    /// and each member has to confirm that. A dry run only returns what would be lost.
     ///
     /// # Errors
-    /// `NoSuchDatacenter`; `BadDatacenter` for this datacenter, or one that may still run.
+    /// `NoSuchDatacenter`; `BadDatacenter` if the request names this datacenter, or a datacenter that may still be
+    /// running.
     pub async fn give_up_datacenter(&self, request: &DepartureRequest) -> Result<DepartureProgress, ReplicationError> {
         let name = request.name.as_str();
         let (row, before) = self.row_of(name).await?;
@@ -308,7 +312,7 @@ impl Replication {
         Ok(homes.map(|bucket| bucket.name.to_string()).collect())
     }
 
-    /// Entries that a datacenter had reported to this one, and that no survivor has.
+    /// Counts the log entries that `datacenter` had reported to this datacenter, but that no survivor has received.
     fn unknown_writes(&self, datacenter: DatacenterId, ends: &BTreeMap<PartitionId, OriginCursor>) -> u64 {
         let Some(source) = self.inner.sources.get(datacenter) else { return 0 };
         let heads = source.facts.lock().heads.clone();
@@ -331,11 +335,12 @@ impl Replication {
         }
     }
 
-    /// The writes whose bytes no survivor has completely, a page at a time. A dry run counts what the survivors have
-    /// now.
+    /// Lists the writes of which no survivor has all bytes, one page at a time. A dry run uses the lengths that the
+    /// survivors' mirrors have now.
     ///
     /// # Errors
-    /// `BadDatacenter` before the survivors agree, or in a dry run while one does not respond; an invalid token.
+    /// `BadDatacenter` if the survivors do not agree yet, or if a survivor does not respond during a dry run.
+    /// `BadToken` for an invalid token.
     pub async fn lost_writes(&self, request: &DepartureRequest) -> Result<LostWritePage, ReplicationError> {
         let (found, next) = self.search(request).await?;
         let catalog = self.read(PartitionId::CATALOG).await?;
@@ -352,7 +357,8 @@ impl Replication {
     /// `lost_writes` has been saved.
     ///
     /// # Errors
-    /// As `lost_writes`; a partition did not commit a fall-back: repeat the request.
+    /// The errors of `lost_writes`. Also fails if a partition did not commit a fall-back; repeat the request in that
+    /// case.
     pub async fn fall_back(&self, request: &DepartureRequest) -> Result<FallBackPage, ReplicationError> {
         let (row, _) = self.row_of(&request.name).await?;
         if row.state != DatacenterState::Lost {
@@ -390,10 +396,10 @@ impl Replication {
         }
     }
 
-    /// Forgets a lost datacenter, if every survivor has applied everything that follows from its loss.
+    /// Forgets a lost datacenter, if every survivor has applied its surviving log entries and all fall-backs.
     ///
     /// # Errors
-    /// `BadDatacenter` for one that is not lost; the catalog does not commit it.
+    /// `BadDatacenter` if the datacenter is not lost. Also fails if the catalog does not commit the change.
     pub async fn forget_datacenter(&self, request: &DepartureRequest) -> Result<DepartureProgress, ReplicationError> {
         let name = request.name.as_str();
         let (row, before) = self.row_of(name).await?;
@@ -447,8 +453,8 @@ impl Replication {
                 heads.entry(*origin).or_default().insert(partition, OriginCursor::from(position));
             }
         }
-        // Wait here for these heads. Clients keep writing, so a repeated request would read newer heads and might never
-        // succeed.
+        // Wait within this request until the survivors have reached the log heads that were just read. Clients keep
+        // writing, so a repeated request would read newer heads and might never succeed.
         let until = Instant::now() + HEADS_MAX;
         loop {
             let mut missing = BTreeSet::new();
@@ -489,7 +495,7 @@ impl Replication {
         view.map_err(|source| ReplicationError::Meta { what: "read a partition", datacenter, source })
     }
 
-    /// Lost versions from a position onwards, and where to continue.
+    /// Returns one page of lost versions, starting at `request.after`, and the token of the next page.
     async fn search(
         &self,
         request: &DepartureRequest,
@@ -532,8 +538,8 @@ impl Replication {
         Ok((found, None))
     }
 
-    /// Waits until this datacenter knows every write that the other survivors have accepted until now: a key may fall
-    /// back to one of them.
+    /// Waits until this datacenter has received every write that the other survivors have accepted so far, because a
+    /// key may fall back to one of these writes.
     async fn await_others(&self, lost: &str, datacenter: DatacenterId) -> Result<(), ReplicationError> {
         let (inner, until) = (&self.inner, Instant::now() + OTHERS_MAX);
         let others = inner.sources.all().into_iter();

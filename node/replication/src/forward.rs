@@ -1,6 +1,7 @@
 //! Forwards S3 requests that another datacenter has to serve, over the bulk port's mutual TLS. There are three cases. A
 //! multipart upload stays in the datacenter where it began (upload-has-one-datacenter). Writes go to a bucket's home
-//! (home-takes-all-writes). A session reads where its writes are (session-waits-for-token).
+//! (home-takes-all-writes). A session's read goes to a datacenter that has the session's writes
+//! (session-waits-for-token).
 //!
 //! The request is sent unchanged, including signature and `Host`, to `/v1/s3/…`. The client's address and TLS version
 //! are in headers that only this port trusts. The datacenter that serves the request makes all decisions itself, and
@@ -33,7 +34,8 @@ use tokio::time::{Instant, Sleep};
 use crate::driver::Replication;
 use crate::sources::Link;
 
-/// The most requests of this node in flight at one datacenter, including slow uploads of many clients.
+/// The maximum number of concurrent requests that this node forwards to one datacenter. It allows for many clients with
+/// slow uploads.
 const FORWARDS_MAX: usize = 1024;
 /// The longest time without progress on the request, or on the response's body.
 const STALL_MAX: Duration = Duration::from_secs(30);
@@ -63,7 +65,7 @@ pub type ForwardBody = UnsyncBoxBody<Bytes, BoxError>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ForwardedClient {
     pub address: Option<IpAddr>,
-    /// The TLS version by name; none over plain HTTP.
+    /// The name of the TLS version; `None` if the client uses plain HTTP.
     pub tls: Option<String>,
 }
 
@@ -80,7 +82,7 @@ impl Forwards {
 }
 
 impl Replication {
-    /// Whether a datacenter is another member.
+    /// Whether `datacenter` is a member of the cluster other than this datacenter.
     pub fn is_other_member(&self, datacenter: DatacenterId) -> bool {
         self.inner.sources.contains(datacenter)
     }
@@ -88,7 +90,9 @@ impl Replication {
     /// Forwards a request to another datacenter.
     ///
     /// # Errors
-    /// `Unreachable`: no node of it can be reached, or the exchange failed, in which case the outcome is unknown.
+    /// `NotFound` if `to` is not a member. `Unreachable` if too many requests are in flight, if no node of that
+    /// datacenter can be reached, or if the exchange failed. After a failed exchange, the outcome of the request is
+    /// unknown.
     pub async fn forward(
         &self,
         to: DatacenterId,
@@ -155,7 +159,8 @@ async fn responded<B>(
     }
 }
 
-/// Returns the response if it is the gateway's; a response of the port itself is an error of the exchange.
+/// Returns the response if it comes from the remote S3 gateway. A response from the bulk port itself is returned as an
+/// error.
 async fn checked<B>(response: Response<B>) -> Result<Response<B>, String>
 where
     B: Body<Data = Bytes, Error: Into<BoxError>>,
@@ -170,7 +175,7 @@ where
     Ok(Response::from_parts(head, body))
 }
 
-/// The request as it is sent.
+/// Converts a client's request to the form that is sent to the other datacenter.
 fn prepared<B>(request: Request<B>, client: &ForwardedClient) -> Result<Request<B>, &'static str> {
     let (mut parts, body) = request.into_parts();
     if let (false, Some(authority)) = (parts.headers.contains_key(HOST), parts.uri.authority()) {
@@ -196,7 +201,7 @@ fn prepared<B>(request: Request<B>, client: &ForwardedClient) -> Result<Request<
 /// Restores a forwarded request's head in the datacenter that serves it: the original path, and the client.
 ///
 /// # Errors
-/// It is not a forwarded request.
+/// The path is not the path of a forwarded request.
 pub fn unwrapped(uri: &Uri, headers: &mut HeaderMap) -> Result<(Uri, ForwardedClient), &'static str> {
     let path = uri.path_and_query().and_then(|path| path.as_str().strip_prefix(FORWARD_PREFIX));
     let uri = path.filter(|path| path.starts_with('/')).and_then(|path| path.parse().ok()).ok_or("no such path")?;
@@ -262,7 +267,7 @@ impl Body for Watched {
     }
 }
 
-/// A response's body that holds the slot of its request until the body ends.
+/// Wraps a response body so that it fails when it stalls, and holds the slot of its request until the body is dropped.
 pub(crate) fn patient<B>(body: B, slot: OwnedSemaphorePermit) -> ForwardBody
 where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,

@@ -1,6 +1,6 @@
 //! Copies the state of partitions from other datacenters. A datacenter that is new or has lost its disks copies all
-//! partitions. Single partitions are copied when the logs of the others no longer reach back to a cursor
-//! (absence-is-merged).
+//! partitions. A single partition is copied when another datacenter has already removed log entries that this partition
+//! has not applied yet (absence-is-merged).
 //!
 //! The leader of each partition runs its copy: `replicator::PartitionCopy` decides, and this module performs the I/O.
 //! The progress is committed with the rows, so that another leader or a restarted node continues it. The catalog's rows
@@ -38,13 +38,14 @@ use crate::error::reason_of;
 use crate::metadata_lane::open_batch;
 use crate::sources::{LaneState, Source};
 
-/// From this level on every node understands the commands of a copy.
+/// The first feature level at which nodes understand the raft commands of a full copy.
 const COPY_LEVEL: FeatureLevel = FeatureLevel(2);
 /// How often the partitions that this node leads are checked.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
-/// Partitions that this node copies at once.
+/// The maximum number of partitions that this node copies concurrently.
 const COPIES_MAX: usize = 8;
-/// Rows that one command merges. They take some milliseconds, during which the partition applies nothing else.
+/// The maximum number of rows that one raft command merges. Merging them takes a few milliseconds, during which the
+/// partition applies nothing else.
 const ROWS_IN_COMMAND_MAX: usize = 512;
 /// The limits on the size of a part. The size doubles after a success and halves after a failure, so that a slow link
 /// makes progress within the deadline.
@@ -59,25 +60,26 @@ const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 /// How far a datacenter has copied the state of the others. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullCopyProgress {
-    /// Why it copies, as text.
+    /// The reason for the copy, as text.
     pub reason: String,
-    /// Whether it refuses requests until the copy is complete.
+    /// Whether the datacenter refuses requests until the copy is complete.
     pub is_incomplete: bool,
     pub partitions_done: u32,
-    /// Including the catalog.
+    /// The number of partitions to copy, including the catalog.
     pub partitions: u32,
     pub rows: u64,
     pub bytes: u64,
-    /// When it began, in milliseconds since the Unix epoch.
+    /// When the copy began, in milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// The estimated time that is left; none before the first partition is complete.
     pub seconds_left: Option<u64>,
-    /// What it waits for, such as a datacenter that can't be reached; empty while it makes progress.
+    /// What the copy waits for, such as a datacenter that can't be reached; empty while the copy makes progress.
     pub waits_for: String,
 }
 
 impl FullCopyProgress {
-    /// From a datacenter's own report, at the time `now_ms` of its clock.
+    /// Builds the progress from a datacenter's own report. `now_ms` is the current time, which is needed to estimate
+    /// the remaining time.
     pub(crate) fn of(status: &CopyStatus, now_ms: u64) -> Self {
         let reason = reason_from_wire(status.reason);
         let since_ms = Timestamp::from_raw(status.began).unix_ms();
@@ -112,13 +114,14 @@ fn reason_from_wire(reason: u32) -> Option<CopyReason> {
         .find(|known| reason_to_wire(*known) == reason)
 }
 
-/// What the copies of a node share. None of this state is durable.
+/// The state that all partition copies on this node share. None of this state is durable.
 #[derive(Default)]
 pub(crate) struct CopyState {
     /// Partitions whose cursor is older than the start of a member's log, each with that member.
     outdated: Mutex<BTreeMap<PartitionId, DatacenterId>>,
     wake: Notify,
-    /// The members that count this datacenter as having nothing, since the copy that began at this time.
+    /// The start time of a copy, and the members that have confirmed during that copy that they assume this datacenter
+    /// has no data.
     counted: Mutex<(Timestamp, BTreeSet<DatacenterId>)>,
     /// What the copy of a partition waits for.
     problems: Mutex<BTreeMap<PartitionId, String>>,
@@ -139,7 +142,7 @@ impl Inner {
         self.copy_row(partition).is_some_and(|copy| copy.delays_logs())
     }
 
-    /// The last copy of a partition on this node.
+    /// The progress of the most recent full copy of a partition, read from this node's replica.
     pub fn copy_row(&self, partition: PartitionId) -> Option<CopyRow> {
         let view = self.meta.local_view(partition).ok()?;
         queries::copy_row(&view).ok()?
@@ -187,7 +190,7 @@ impl Inner {
         self.meta.partitions().filter_map(is_empty).all(|is_empty| is_empty)
     }
 
-    /// The copy in progress in the partitions that `counts` accepts.
+    /// Returns the status of the copy in progress, summed over the partitions for which `counts` returns true.
     pub fn copy_status(&self, counts: impl Fn(PartitionId) -> bool) -> Option<CopyStatus> {
         let partitions = self.meta.partitions().filter(|partition| counts(*partition));
         let rows: Vec<(PartitionId, CopyRow)> =
@@ -197,8 +200,8 @@ impl Inner {
         let catalog = self.copy_row(PartitionId::CATALOG).filter(CopyRow::is_incomplete);
         let first = running.chain(&catalog).min_by_key(|row| (row.reason, row.began))?;
         let (reason, began) = (first.reason, first.began);
-        // After a long absence, each partition has its own start time. In a copy of the whole datacenter, all share
-        // one.
+        // Partitions that are copied after a long disconnection each have their own start time. In a copy of the whole
+        // datacenter, all partitions have the same start time.
         let of_copy = rows.iter().filter(|(_, row)| row.reason == reason && row.began >= began);
         let mut status = CopyStatus { reason: reason_to_wire(reason), began: began.raw(), ..CopyStatus::default() };
         let problems = self.copies.problems.lock();
@@ -227,7 +230,7 @@ impl Inner {
     }
 }
 
-/// Adds the copy that another node of the datacenter reports.
+/// Adds the copy progress that another node of this datacenter reports to `ours`.
 pub(crate) fn add_copy_status(ours: &mut Option<CopyStatus>, theirs: Option<CopyStatus>) {
     let Some(theirs) = theirs else { return };
     let Some(ours) = ours else {
@@ -248,10 +251,10 @@ pub(crate) fn add_copy_status(ours: &mut Option<CopyStatus>, theirs: Option<Copy
 impl Replication {
     /// Begins to copy every partition, the catalog first. Returns once the decision is committed in all partitions, so
     /// that a restart continues the copy. With `Joining` and `DisksLost` the partitions refuse requests until they are
-    /// complete: call it before clients are served. A copy in progress is continued.
+    /// complete, so call this function before clients are served. A copy in progress is continued.
     ///
     /// # Errors
-    /// A partition has no leader, or a node runs an older release: call it again.
+    /// A partition has no leader, or a node runs an older release. The call can be retried.
     pub async fn start_copy(&self, reason: CopyReason) -> Result<(), ReplicationError> {
         self.inner.start_copy(reason).await
     }
@@ -267,8 +270,8 @@ impl Replication {
         !self.inner.is_incomplete()
     }
 
-    /// The datacenter that serves this one's clients while this one has copied the users and buckets, but not all
-    /// objects.
+    /// Returns the datacenter that serves this datacenter's clients during a full copy. Returns `None` until the users
+    /// and buckets have been copied, and after the copy is complete.
     pub fn stand_in(&self) -> Option<DatacenterId> {
         let inner = &self.inner;
         if !inner.is_incomplete() || inner.copy_row(PartitionId::CATALOG)?.phase == CopyPhase::Rows {
@@ -368,7 +371,7 @@ fn stage_of(row: &CopyRow) -> CopyStage {
     }
 }
 
-/// A member's entries of this datacenter's own log that follow the local end of the log.
+/// The entries of this datacenter's own log that a member has kept, and that follow the last local entry.
 enum Kept {
     Nothing,
     Entries(Batch),
@@ -389,8 +392,8 @@ struct Copying {
 
 async fn copy_partition(inner: Arc<Inner>, partition: PartitionId, row: CopyRow) {
     let preferred = inner.copies.outdated.lock().get(&partition).copied();
-    // Treat a new datacenter like one that has lost its disks. It may have lost them without knowing, and only the
-    // other datacenters can detect it.
+    // Treat a new datacenter like one that has lost its disks. A datacenter that seems new may in fact have lost its
+    // disks, and only the other datacenters can detect that.
     let is_empty = !row.reason.is_served_meanwhile();
     let needs = CopyNeeds { to_be_counted: is_empty, own_log: is_empty };
     let mut copy = PartitionCopy::new(needs, inner.copy_sources(preferred));
@@ -444,7 +447,8 @@ impl Copying {
         self.inner.sources.get(member).ok_or_else(|| format!("datacenter {member} is no member any more"))
     }
 
-    /// Makes a member count this datacenter as having nothing. Once is enough for all partitions of a copy.
+    /// Makes a member assume that this datacenter has no data. One request per member is enough for all partitions of a
+    /// copy.
     async fn request_count(&self, member: DatacenterId) -> Result<(), String> {
         let is_counted = |counted: &(Timestamp, BTreeSet<_>)| counted.0 == self.began && counted.1.contains(&member);
         if is_counted(&self.inner.copies.counted.lock()) {
@@ -543,8 +547,9 @@ impl Copying {
         }
     }
 
-    /// Whether all partitions are complete, wherever their replicas are. Begins the copies of those that were not
-    /// marked, because the start of the whole copy was interrupted or is still in progress.
+    /// Whether all partitions except the catalog are complete, including those without a replica on this node. If it
+    /// finds a partition whose copy has not started, it starts that copy. Such a partition exists if `start_copy` was
+    /// interrupted or is still running.
     async fn are_others_done(&self) -> Result<bool, String> {
         for partition in self.inner.meta.partitions().filter(|partition| !partition.is_catalog()) {
             let view = self.inner.meta.read(partition).await.map_err(|error| error.to_string())?;

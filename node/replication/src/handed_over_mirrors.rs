@@ -3,8 +3,8 @@
 //! A node that takes over a mirror fetches it from its source. If the source is lost, the former holder may be the only
 //! node with all of the mirror's bytes. They are then copied from that node.
 //!
-//! Invariants: until the copy is complete, the former holder's file counts and is kept (`old-mirror-counts`); at most
-//! one mirror is copied to a node at a time.
+//! Invariants: until the copy is complete, the former holder's file is kept and counts as this datacenter's mirror
+//! (`old-mirror-counts`); at most one mirror is copied to a node at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,16 +36,16 @@ impl Inner {
         holders
     }
 
-    /// The longest file of a mirror among those of its holder and its former holders. While one of them has not
-    /// reported, returns that node as the error.
+    /// Returns the greatest length that a mirror has on any of `nodes`, which are its current and former holders. If
+    /// one of these nodes has not reported yet, returns that node as the error.
     pub(crate) fn longest_mirror(&self, volume: VolumeId, nodes: impl Iterator<Item = NodeId>) -> Result<u64, NodeId> {
         let length = |node| self.length_at(node, volume).or_else(|| self.is_absent_at(node, volume).then_some(0));
         nodes.map(|node| length(node).ok_or(node)).try_fold(0, |longest, length| Ok(length?.max(longest)))
     }
 
     /// The mirrors of lost and forgotten datacenters that this node has taken over but not completed yet. Each is
-    /// returned with the longest file that a former holder has. A mirror waits until all former holders have reported,
-    /// because any of them may have more.
+    /// returned with the longest file that a former holder has. A mirror is omitted until all its former holders have
+    /// reported, because any of them may have the longest file.
     fn handed_over(&self) -> Vec<(VolumeId, Option<FormerFile>)> {
         let own = self.config.local.node;
         let is_mine = |volume: &VolumeId| {
@@ -66,7 +66,8 @@ impl Inner {
         mine.filter_map(longest).collect()
     }
 
-    /// Copies what this node is missing of a former holder's file, and commits that its mirror is whole.
+    /// Copies the missing bytes from a former holder's file. Then records in the control group that this node's mirror
+    /// is complete.
     async fn complete_mirror(&self, volume: VolumeId, former: Option<&FormerFile>) -> Result<(), String> {
         if let Some((from, file)) = former {
             self.copy_mirror(from, *file, volume).await?;

@@ -1,7 +1,7 @@
 //! Derives the health of the links from their reports, and selects the link that the status headline describes.
 //!
-//! This module does no I/O. Invariants: the lag is the age of the data watermark (W_data); the worst link decides, and
-//! the text names its direction.
+//! This module does no I/O. Invariants: the lag is the age of the data watermark (W_data); the worst link determines
+//! the verdict, and the headline names that link's source and destination.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub enum Health {
 #[serde(rename_all = "kebab-case")]
 pub enum LagState {
     Ok,
-    /// Up to date through another datacenter, because the destination can't reach the source.
+    /// The destination is up to date, but it can't reach the source. Another datacenter relays the changes.
     Relayed,
     Warn,
     /// No report has arrived yet.
@@ -54,7 +54,7 @@ pub(crate) fn lag_state(
         LinkState::Held => LagState::Held,
         LinkState::ClockSkewed => LagState::Clock,
         LinkState::NeedsFullSync => LagState::FullSync,
-        // Nothing newer arrives through the relay, so the relay does not reach the source either.
+        // The link is late and nothing arrives through the relay. So the relay can't reach the source either.
         _ if is_relayed && is_late && !is_moving => LagState::Down,
         _ => match durable_ms.map(std::time::Duration::from_millis) {
             None => LagState::Unknown,
@@ -99,7 +99,7 @@ pub(crate) fn silent_nodes<'a>(datacenters: impl Iterator<Item = (&'a str, u32, 
     short.map(|(name, live, registered)| format!("; {live} of {registered} nodes of {name} are alive")).collect()
 }
 
-/// The unreachable datacenters, and how far behind they are.
+/// Names the unreachable datacenters and their lag, for the headline. `None` if all are reachable.
 fn unreachable(links: &[LinkStatus]) -> Option<String> {
     let mut silent: BTreeMap<&str, Option<u64>> = BTreeMap::new();
     for link in links.iter().filter(|link| link.unreachable) {
@@ -122,8 +122,8 @@ fn trend(link: &LinkStatus) -> &'static str {
     }
 }
 
-/// The estimated time until a link has caught up, in milliseconds; None when it does not catch up, 0 when it already
-/// has.
+/// The estimated time until a link has caught up, in milliseconds. Returns 0 if nothing is pending, and `None` if the
+/// backlog is not shrinking.
 pub(crate) fn eta_ms(status: &SourceStatus) -> Option<u64> {
     let entries = until_empty(status.pending_entries, status.entries_out_per_s - status.entries_in_per_s);
     let bytes = until_empty(status.pending_bytes, status.bytes_out_per_s);

@@ -1,10 +1,10 @@
 //! Durations and counts in readable form, with at most two units.
 //!
-//! Invariants: short enough for a table cell; 0 is shown as 0, never omitted.
+//! Invariants: the text is short enough for a table cell; 0 is shown as 0, never omitted.
 
 pub use meridian_types::short_bytes;
 
-/// `1.5s`, `2m05s`, `3h07m`.
+/// Formats a duration, for example as `1.5s`, `2m05s` or `3h07m`.
 pub fn short_duration(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
@@ -14,7 +14,7 @@ pub fn short_duration(ms: u64) -> String {
     }
 }
 
-/// `17`, `9.9k`, `1.82M`.
+/// Formats a count, for example as `17`, `12.3k` or `1.82M`.
 pub fn short_count(count: u64) -> String {
     match count {
         0..10_000 => count.to_string(),

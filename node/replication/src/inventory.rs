@@ -23,7 +23,8 @@ pub struct VolumeListing {
     /// `creating`, `open`, `sealing`, `sealed` or `dropped`.
     pub state: String,
     pub epoch: u32,
-    /// The length of the primary's file, and how much of it is committed; None while it is unreachable.
+    /// The length of the primary's file, and the committed length of the volume. Both are `None` until the primary has
+    /// reported, except that the committed length of a sealed volume is always known.
     pub length: Option<u64>,
     pub committed: Option<u64>,
     /// The time to live of its blobs, and when the last of them expires; None if they do not expire.
@@ -63,14 +64,14 @@ pub struct NodeListing {
     pub gossip: String,
     /// The node gets no new volumes.
     pub draining: bool,
-    /// `joining` until it has started, `member`, `leaving` while its data moves, or `removed`.
+    /// One of `joining` (added but never started), `member`, `leaving` (its data is being moved away) and `removed`.
     #[serde(default)]
     pub state: String,
     /// Bytes of all volumes on the node.
     #[serde(default)]
     pub bytes: u64,
-    /// The number of this datacenter's volumes that have a replica on the node. The next two fields count the volumes
-    /// of which it is the primary, and its mirrors of other datacenters' volumes.
+    /// The number of this datacenter's volumes that have a replica on the node. `primaries` counts the volumes of which
+    /// the node is the primary. `mirrors` counts its mirrors of other datacenters' volumes.
     pub replicas: u64,
     pub primaries: u64,
     pub mirrors: u64,
@@ -138,7 +139,7 @@ impl Replication {
     /// Stops assigning new volumes to a node, or resumes it.
     ///
     /// # Errors
-    /// `NoSuchNode`, or why control did not commit it.
+    /// `NoSuchNode`, or the reason why the control group did not commit the change.
     pub async fn drain(&self, name: &str, draining: bool) -> Result<NodeListing, ReplicationError> {
         let node = self.node_named(name)?;
         let committed = self.inner.control.drain(node.id, draining).await?;
@@ -231,7 +232,7 @@ impl Inner {
         self.siblings.get(node)?.volume(volume).map(|state| state.committed)
     }
 
-    /// Live bytes of a node's file of a volume, and what it occupies.
+    /// Returns the live bytes in a node's file of a volume, and the disk space that the file occupies.
     fn space_at(&self, node: NodeId, volume: VolumeId) -> Option<(u64, u64)> {
         if node == self.config.local.node {
             return self.volumes.space(volume).map(|space| (space.live_bytes, space.occupied_bytes));
@@ -257,7 +258,7 @@ impl Inner {
         Some((file.code?.to_string(), file.generation.0, file.epoch.0))
     }
 
-    /// The mirrors here of another datacenter's volumes; `volume` selects one, 0 selects all.
+    /// Lists this datacenter's mirrors of the volumes of `owner`. `volume` is the id of one volume, or 0 for all.
     pub(crate) fn mirrors_of(&self, owner: meridian_types::DatacenterId, volume: u32) -> MirrorsReply {
         let nodes: BTreeMap<NodeId, NodeRecord> =
             self.control.nodes().into_iter().map(|node| (node.id, node)).collect();
@@ -272,7 +273,8 @@ impl Inner {
         let is_requested = |id: VolumeId| id.datacenter() == owner && (volume == 0 || id.get() == volume);
         let former = self.former_holders();
         let mirrors = given.into_iter().filter(|(volume, _)| is_requested(*volume)).map(|(volume, holder)| {
-            // While a mirror moves, the longest file counts. It is unknown while one of the nodes has not reported.
+            // While a mirror moves, several nodes have a file of it, and the longest file is listed. If one of these
+            // nodes has not reported yet, that node is listed instead, with `live: false`.
             let files_on: Vec<NodeId> = former.get(&volume).into_iter().flatten().copied().chain([holder]).collect();
             let known = self.longest_mirror(volume, files_on.iter().copied());
             let longest = files_on.iter().copied().max_by_key(|node| self.length_at(*node, volume)).unwrap_or(holder);

@@ -1,12 +1,13 @@
 //! A leaving datacenter accepts no more writes, and is removed when all of its data is stored elsewhere.
 //!
-//! Two kinds of data have to move. The datacenter's own data is mirrored by others, even where a replica code required
-//! no remote copy. The mirrors that it holds for others are moved elsewhere (`Control::renew_mirror_sets`). Then the
-//! others forget it as they would a lost one (`forgetting`), and find nothing missing.
+//! Two kinds of data have to move. First, other datacenters mirror the leaving datacenter's own volumes, even those
+//! whose replica code requires no remote copy. Second, the mirrors that it holds for other datacenters are moved
+//! elsewhere (`Control::renew_mirror_sets`). The others then forget it with the same procedure as for a lost datacenter
+//! (`forgetting`). That procedure finds no lost writes.
 //!
-//! Invariants: every figure is the report of the datacenter that stores the bytes (status-from-destination); nothing
-//! counts as stored elsewhere before every node of the leaving datacenter refuses writes and has finished those that it
-//! had accepted.
+//! Invariants: every figure comes from the report of the datacenter that stores the bytes (status-from-destination);
+//! the data counts as stored elsewhere only after every node of the leaving datacenter refuses new writes and has
+//! finished the writes that it had accepted.
 
 use futures::future::join_all;
 use meridian_index::DatacenterState;
@@ -34,7 +35,7 @@ pub struct LeavingDatacenter {
     pub waits_for: Vec<String>,
 }
 
-/// Lets a datacenter leave or stay.
+/// A request to start or cancel the departure of a datacenter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LeaveRequest {
@@ -49,7 +50,7 @@ impl Replication {
     /// Marks a datacenter as leaving, or cancels that. A repeated call returns the progress.
     ///
     /// # Errors
-    /// `NoSuchDatacenter`; `BadDatacenter` for the last one, and for one that is gone.
+    /// `NoSuchDatacenter`; `BadDatacenter` if the datacenter is the last member, or is already lost or forgotten.
     pub async fn leave_datacenter(&self, request: &LeaveRequest) -> Result<LeavingDatacenter, ReplicationError> {
         let (name, (row, _)) = (request.name.as_str(), self.row_of(&request.name).await?);
         let refused =
@@ -76,8 +77,8 @@ impl Replication {
         }
         let mut leaving = Vec::new();
         if !request.dry_run && !request.cancel {
-            // Check for writes before reading the status, because its figures are final only after all writes have
-            // ended.
+            // Check for running writes before reading the status. The figures of the status are final only after all
+            // writes have ended.
             leaving = self.inner.nodes_that_write(row.id).await;
         }
         self.leaving(name, row.id, leaving).await
@@ -126,12 +127,12 @@ impl Replication {
 }
 
 impl Inner {
-    /// The nodes of a leaving datacenter on which a client's write may still be committed, with the reason.
+    /// Returns one message for each node of the leaving datacenter that may still commit a client's write.
     async fn nodes_that_write(&self, leaving: DatacenterId) -> Vec<String> {
         let finishes = |node: &str| format!("{node} finishes the writes that it has accepted");
         if leaving == self.own() {
-            // Checking this node is enough here. The last steps always run in another datacenter, which queries all
-            // nodes of the leaving one.
+            // Checking this node is enough here. The last steps of the removal always run in another datacenter, which
+            // queries all nodes of the leaving one.
             let is_done = self.departures.takes_no_writes();
             return if is_done { Vec::new() } else { vec![finishes(self.config.datacenter_name.as_str())] };
         }

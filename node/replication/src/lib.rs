@@ -1,10 +1,11 @@
-//! The replication driver of a node: pulls the logs and the mirrors of the other datacenters, serves those of this one,
-//! and reports how far each is behind.
+//! The replication driver of a node. It pulls the logs and volumes of the other datacenters, serves this datacenter's
+//! logs and volumes to them, and reports how far each datacenter is behind.
 //!
-//! The destination pulls both lanes: metadata by gRPC (`metadata_lane`), bytes by HTTP/1.1 (`blob_lane`). The pure
-//! crates decide what is applied, when to retry and what counts; this crate performs the I/O.
+//! Data travels on two channels, called lanes: metadata by gRPC (`metadata_lane`), and the bytes of volumes by HTTP/1.1
+//! (`blob_lane`). On both lanes, the destination pulls. Crates without I/O, such as `meridian-replicator`, decide what
+//! is applied, when to retry, and what counts as replicated. This crate performs the I/O.
 //!
-//! Invariants: nothing waits for ever on a peer; a link is no longer shown as down once its peer has recovered; all
+//! Invariants: every wait for a peer has a timeout; a link is no longer shown as down once its peer has recovered; all
 //! displayed figures come from committed cursors, durable mirrors and committed reports (status-from-destination).
 
 mod ack;

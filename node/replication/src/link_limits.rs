@@ -1,5 +1,5 @@
-//! Limits of one link to another datacenter: bytes in flight of the blob lane, bytes per second of both lanes, and the
-//! pauses between retries.
+//! Limits the traffic on one link to another datacenter: the bytes in flight on the blob lane, the bytes per second on
+//! both lanes, and the frequency of retries.
 //!
 //! The blob lane carries the bytes of volumes, and the metadata lane carries the logs. Both lanes pull, so the limits
 //! apply to what this node requests. The metadata lane limits its own bytes in flight (`metadata_lane`), so that a full
@@ -28,7 +28,7 @@ impl LinkBudget {
         Self { shares: Semaphore::new(bytes_max as usize), bytes_max }
     }
 
-    /// Waits for `bytes` of the budget; they are released when the permit is dropped.
+    /// Waits until `bytes` of the budget are free, and reserves them. Dropping the permit releases them.
     pub async fn reserve(&self, bytes: usize) -> SemaphorePermit<'_> {
         let share = u32::try_from(bytes).unwrap_or(u32::MAX).min(self.bytes_max);
         self.shares.acquire_many(share).await.expect("the semaphore is never closed")
@@ -78,7 +78,8 @@ impl LinkRate {
     }
 }
 
-/// Pauses between attempts, doubled up to a limit. Jittered, so that peers that failed together do not retry together.
+/// The pauses between attempts. Each pause is twice as long as the one before, up to a limit. Random jitter keeps peers
+/// that failed together from retrying together.
 pub(crate) struct Backoff {
     min: Duration,
     max: Duration,
@@ -95,7 +96,7 @@ impl Backoff {
         self.next = self.min;
     }
 
-    /// Pauses for between half of the current pause and all of it.
+    /// Sleeps for a random time between 50% and 100% of the current pause.
     pub async fn pause(&mut self) {
         let pause = self.next;
         self.next = (pause * 2).min(self.max);

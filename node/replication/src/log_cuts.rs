@@ -1,13 +1,13 @@
 //! Truncates ("cuts") the replication logs once they exceed `log.retain_bytes`, even though an unreachable datacenter
 //! still needs them.
 //!
-//! A member that returns later copies the partitions (`full_copy`). The tombstones that it is missing stay until it has
-//! them (trim-the-released). A log is not cut for a member that is slow but responds, because a full copy would leave
-//! it even further behind. A member that is copying a partition needs the entries that follow the copied rows, or it
-//! would have to copy them again and again.
+//! When that datacenter returns, it makes a full copy of the partitions (`full_copy`). The tombstones that it is
+//! missing are kept until it has them (trim-the-released). A log is never cut past a member that responds, even if that
+//! member is slow. A full copy would leave it even further behind. Also, a member that is copying a partition needs the
+//! log entries that follow the copied rows. Without them, it would have to repeat the copy again and again.
 //!
-//! Invariant: a log is cut only while a member does not respond, and only up to what all other members have applied;
-//! each partition may keep an equal share of `log.retain_bytes`.
+//! Invariant: a log is cut only while a member does not respond, and only up to what all responding members have
+//! applied; each partition may keep an equal share of `log.retain_bytes`.
 
 use std::collections::BTreeMap;
 
@@ -22,14 +22,14 @@ use crate::report::kept_log;
 
 /// From this feature level on, every node understands the command that cuts a log.
 const CUT_LEVEL: FeatureLevel = FeatureLevel(2);
-/// A member that has not responded for this long is away.
+/// A member that has not responded for this long counts as *away*.
 const AWAY_MS_MIN: u64 = 30_000;
 /// The percentage of a partition's share that remains after a cut, so that the log is not cut again at once.
 const LEFT_PERCENT: u64 = 85;
-/// The most commands to one log in one round.
+/// The maximum number of cut commands for one log in one round.
 const CUTS_IN_ROUND_MAX: usize = 16;
 
-/// When each member has last responded to this node, on its monotonic clock.
+/// When each member has last responded to this node, by this node's monotonic clock.
 #[derive(Default)]
 pub(crate) struct LogCuts(Mutex<BTreeMap<DatacenterId, u64>>);
 
@@ -38,7 +38,8 @@ impl LogCuts {
         self.0.lock().insert(member, now_ms);
     }
 
-    /// The members that are not away. For a member that has never responded, the time counts from the first call.
+    /// The members that are not away. For a member that has never responded, the time counts from the first call of
+    /// this function.
     fn present(&self, members: &[DatacenterId], now_ms: u64) -> Vec<DatacenterId> {
         let mut responded = self.0.lock();
         responded.retain(|member, _| members.contains(member));
@@ -76,8 +77,8 @@ pub(crate) async fn cut(inner: &Inner, partition: PartitionId) -> Result<(), Str
             let (bytes, _) = kept_log(&view, &head).map_err(in_words)?;
             let count = (head.sequence.0 + 1).saturating_sub(oldest.0);
             let Some(through) = cut_through(&head, count, bytes, share) else { continue };
-            // The entry is not found if it belongs to an earlier incarnation. Then use the stamp of the last entry,
-            // which is an upper bound.
+            // The entry at `through` is not found if it belongs to an earlier incarnation. In that case, use the stamp
+            // of the log's last entry, which is an upper bound.
             let stamp_at = |at| queries::entry_stamp_at(&view, head.origin, at).map_err(in_words);
             let stamp = match stamp_at(through)? {
                 None => stamp_at(OriginCursor::from(head))?,

@@ -1,8 +1,9 @@
-//! Checks whether a datacenter may be declared lost. That requires that no node of any other member can reach it.
+//! Checks whether a datacenter may be declared lost. This is allowed only if it is unreachable from every node of the
+//! other members.
 //!
-//! Declaring a datacenter lost is final, and from one side a broken link looks the same as a lost datacenter. So each
-//! other member has to respond. Members that are also lost must be named in the same request, or must have been given
-//! up before.
+//! Declaring a datacenter lost is final, and from one side a broken link looks the same as a lost datacenter. So every
+//! other member must confirm the loss. A member is exempt only if the same request names it as lost too, or if it was
+//! declared lost earlier.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,8 @@ use crate::error::reason_of;
 use crate::sources::Source;
 
 impl Inner {
-    /// Why the datacenter `name` can't be given up; `None` if no member reaches it. `also_lost` are not queried.
+    /// Returns the reason why the datacenter `name` may not be declared lost, or `None` if it may. The datacenters in
+    /// `also_lost` are not queried.
     pub(crate) async fn reason_to_keep(
         &self,
         (name, lost): (&str, DatacenterId),
@@ -53,8 +55,8 @@ impl Inner {
         join_all(requests).await.into_iter().flatten().next()
     }
 
-    /// Queries every node of `member` whether it reaches the lost datacenter, because a single node may still have a
-    /// working link.
+    /// Returns a reason to keep the datacenter if `member` reaches it, or if `member` does not respond. Every node of
+    /// `member` is queried, because a single node may still have a working link.
     async fn reason_of_member(&self, (name, lost): (&str, DatacenterId), member: &Source) -> Option<String> {
         let other = &member.peer.name;
         let nodes = member.links_in_turn().into_iter();
@@ -72,8 +74,8 @@ impl Inner {
         })
     }
 
-    /// Queries another node whether it may still reach `datacenter`. True unless the node lists the datacenter as
-    /// silent.
+    /// Checks whether another node may still reach `datacenter`. Returns false only if that node lists the datacenter
+    /// as silent.
     async fn may_reach(
         &self,
         mut client: ReplicationClient<Channel>,

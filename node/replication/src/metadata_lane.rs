@@ -41,14 +41,16 @@ use crate::sources::{ClockOffset, LaneState, Source};
 /// How often this node checks which partitions it leads.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The pause after a hello that gets no response, and after a hello that shows the source to be unusable.
+/// The pause before the next hello. `HELLO_PAUSE` applies if the source did not respond. `HELLO_PAUSE_REFUSED` applies
+/// if its response showed that it can't be used.
 const HELLO_PAUSE: Duration = Duration::from_millis(500);
 const HELLO_PAUSE_REFUSED: Duration = Duration::from_secs(5);
 
 /// The lower limit of the requested response size, which shrinks on a slow link.
 const BATCH_BYTES_MIN: usize = 16 << 10;
 
-/// The most calls in flight at one source. Partitions that become ready at different times share the next one.
+/// No new pull starts while this many are in flight to one source. Partitions that become ready in the meantime share
+/// the next pull.
 const PULLS_MAX: usize = 4;
 
 /// Nothing more is pulled while this many bytes of entries wait for their commit here, over all partitions. Together
@@ -84,7 +86,7 @@ enum Greeting {
     Silent {
         reason: String,
     },
-    /// It responded, and can't be used as a source.
+    /// The datacenter responded, but can't be used as a source.
     Unusable {
         reason: String,
     },
@@ -114,10 +116,10 @@ struct MetadataLane {
     source: Arc<Source>,
     /// The source has responded to a hello since the start.
     is_introduced: bool,
-    /// When the source gets its next hello, if it needs one; `None` while one is in flight.
+    /// The earliest time for the next hello, which is sent only if one is needed. `None` while a hello is in flight.
     greet_at: Option<Instant>,
     streams: BTreeMap<PartitionId, Stream>,
-    /// Streams that need a pull and are not in one.
+    /// The streams that wait for their next pull to start, with their cursors.
     wanted: BTreeMap<PartitionId, Cursor>,
     /// The id of the call that carries each stream's pull. A stream ignores responses to older calls.
     calls: BTreeMap<PartitionId, u64>,
@@ -126,7 +128,8 @@ struct MetadataLane {
     pulls: usize,
     /// Bytes of entries in unfinished proposals.
     proposed_bytes: usize,
-    /// Bytes requested in one response: halved while responses time out, so that a slow link makes progress.
+    /// The response size to request. It is halved after each timeout, so that a slow link makes progress, and doubled
+    /// after each response.
     bytes_max: usize,
     running: FuturesUnordered<BoxFuture<'static, Completion>>,
 }
@@ -160,8 +163,8 @@ impl MetadataLane {
                 biased;
                 Some(completion) = self.running.next(), if !self.running.is_empty() => {
                     self.complete(completion);
-                    // Process everything that has finished by now, so that partitions which need a pull again share
-                    // one.
+                    // Process all tasks that have finished by now, so that the partitions that are ready again can
+                    // share one pull.
                     while let Some(Some(completion)) = self.running.next().now_or_never() {
                         self.complete(completion);
                     }
@@ -171,8 +174,8 @@ impl MetadataLane {
         }
     }
 
-    /// Where to pull from now: the source itself, or its relay. `None` before the source has responded for the first
-    /// time, if no other member relays.
+    /// Returns the datacenter to pull from: the source itself, or its relay. Returns `None` if there is no relay, and
+    /// the source is forgotten or has not responded to a hello yet.
     fn via(&self) -> Option<Arc<Source>> {
         match self.inner.way_to(&self.source) {
             Way::Relay(relay) => Some(relay),
@@ -210,8 +213,8 @@ impl MetadataLane {
 
     fn follow_leadership(&mut self) {
         for partition in self.inner.meta.partitions() {
-            // A partition that is still receiving copied rows does not pull yet. It needs only the entries after those
-            // rows.
+            // A partition does not pull while a full copy is filling it. It needs only the log entries that follow the
+            // copied rows.
             let is_filled = self.inner.is_incomplete() && self.inner.delays_logs(partition);
             let leads = self.inner.meta.serving(partition) && !is_filled;
             let known = self.streams.get(&partition).is_some_and(|stream| *stream.state() != StreamState::Stopped);
@@ -351,7 +354,8 @@ impl MetadataLane {
         if is_forgotten(status) {
             self.inner.refuse_as_forgotten();
         } else if status.code() == tonic::Code::Unauthenticated {
-            // Its datacenter continues without this node, which may not know that yet.
+            // This node was removed from its datacenter, and may not have learned that yet. Stop it from issuing
+            // stamps.
             tracing::error!(source = %via.peer.name, "this node was removed from its datacenter: stop it");
             self.inner.clock.forbid();
         }
@@ -382,7 +386,7 @@ impl MetadataLane {
             }
             for (partition, batch) in batches.iter().filter(|(_, batch)| batch.refusal == Refusal::None as i32) {
                 let head = facts.heads.entry(PartitionId(*partition as u16)).or_default();
-                // A relay may have less than the source had reported.
+                // A relay may have fewer entries than the source had reported, so its response never lowers the head.
                 *head = if through.is_some() { batch.head_sequence.max(*head) } else { batch.head_sequence };
             }
         });
@@ -393,7 +397,7 @@ impl MetadataLane {
                     let event = if event == Event::NeedsFullSync { self.outdated(partition, via) } else { event };
                     self.step(partition, event);
                 }
-                // No news: the stream still needs its pull, which is repeated.
+                // The response has nothing new for this partition, so pull it again.
                 None => {
                     if let Some(cursor) = self.streams.get(&partition).and_then(Stream::pulling) {
                         self.wanted.insert(partition, *cursor);
@@ -424,8 +428,8 @@ impl MetadataLane {
                 via.not_served(PartitionId(batch.partition as u16));
                 return Event::PullFailed { reason: detail() };
             }
-            // A relay's refusal only fails this pull, and does not hold the stream. Only the source itself can say that
-            // its log does not continue the local copy.
+            // A relay's refusal only fails this pull, and does not hold the stream. Only the source itself can
+            // determine that its log does not match the entries applied here.
             Ok(refusal) if self.is_relay(via) => {
                 if refusal != Refusal::AheadOfSource {
                     self.source.choice.lock().relay_failed(self.inner.monotonic_ms(), via.id());
@@ -449,7 +453,7 @@ pub(crate) fn open_batch(source: DatacenterId, batch: &PartitionBatch) -> Result
     Ok(Batch { source, after, entries, closed: Timestamp::from_raw(batch.closed) })
 }
 
-/// Sends one hello: boot counters are exchanged before anything is pulled (rollback-detected).
+/// Sends one hello. This way, boot counters are exchanged before anything is pulled (rollback-detected).
 async fn greet(inner: &Inner, source: &Source) -> Greeting {
     let link = source.link();
     let mut client = link.client();
@@ -496,8 +500,9 @@ async fn check_hello(inner: &Inner, source: &Source, reply: &HelloReply) -> Resu
         return Err(format!("it has {} partitions, this datacenter has {ours}", reply.partitions));
     }
     if reply.went_back {
-        // The source was unreachable while this node booted, so this disk's state was assumed to be current. From here
-        // on nothing is stamped, neither entry nor needle, until a restart has renewed the log and the volumes.
+        // This node's disk was restored from an older copy. The boot did not detect that, because the source was
+        // unreachable then. From now on, stamp no log entry and no needle, until a restart has renewed the log and the
+        // volumes.
         inner.clock.forbid();
         let (boot_counter, incarnation) = (reply.remembered_boot_counter, reply.remembered_incarnation);
         let incarnation = meridian_types::Incarnation(incarnation);

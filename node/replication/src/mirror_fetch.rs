@@ -1,6 +1,6 @@
-//! Fetches one mirror up to the source's committed length, range by range; each needle is verified and durable before
-//! it counts. Then it waits at the source for the next append, so that new bytes arrive after one network transit
-//! instead of a round trip.
+//! Fetches one mirror, range by range, up to the source's committed length. A needle counts as replicated only when it
+//! is verified and durable. When the mirror has caught up, the fetch sends a request that waits at the source for the
+//! next append. New bytes then arrive after one network transit instead of a round trip.
 //!
 //! `blob_lane` decides which volumes are fetched.
 //!
@@ -29,7 +29,7 @@ use crate::sources::{Link, Source};
 
 /// Deadline of one range. Bytes that arrive before a stall are kept, so a slow link still makes progress.
 const RANGE_DEADLINE: Duration = Duration::from_secs(300);
-/// How long a request waits at the source for the next bytes; a cut link is noticed soon after.
+/// How long a request waits at the source for the next bytes. A broken link is detected soon after this time.
 const WAIT: Duration = Duration::from_secs(4);
 /// The maximum size of the response to a waiting request. Any further bytes are fetched as an ordinary range.
 const WAIT_BYTES: usize = 256 << 10;
@@ -57,7 +57,8 @@ pub(crate) struct Reached {
 }
 
 impl Targets {
-    /// Updates the target of a volume; returns true when a fetch has to be started for it.
+    /// Updates the target of a volume. `have` is the current length of the mirror. Returns true if the caller must
+    /// start a fetch.
     pub fn start(&self, volume: VolumeId, have: u64, reached: Reached) -> bool {
         let mut targets = self.0.lock();
         let target = targets.entry(volume).or_default();
@@ -88,7 +89,8 @@ impl Targets {
         }
     }
 
-    /// The next step for a mirror of `have` bytes, which may wait for more if `may_wait`.
+    /// Returns the next step for a mirror of `have` bytes. With `may_wait`, a mirror that has reached its target waits
+    /// for more bytes; otherwise its fetch ends.
     fn next(&self, volume: VolumeId, have: u64, may_wait: bool) -> Next {
         let mut targets = self.0.lock();
         let target = targets.get_mut(&volume).expect("a fetch has a target");
@@ -174,7 +176,8 @@ impl MirrorFetch {
                 Ok(reached) => {
                     quiet_replies = match next {
                         _ if reached > have => 0,
-                        // The source did not wait: it is stopping, or the volume ends. The next report will show which.
+                        // The source returned early, because it is stopping or the volume will not grow any more. End
+                        // the fetch. The next volume list starts it again if necessary.
                         Next::Wait if began.elapsed() < WAIT / 2 => EMPTY_RESPONSES_MAX,
                         _ => quiet_replies + 1,
                     };
@@ -202,7 +205,7 @@ impl MirrorFetch {
         }
     }
 
-    /// The node whose bytes are fetched next: of the source, or of the member that relays them.
+    /// The node to fetch from next. It belongs to the source, or to the relay if there is one.
     fn link(&self, failed_attempts: usize) -> Arc<Link> {
         match self.source.mirror_relay() {
             Some(relay) => relay.link(self.volume, failed_attempts),
@@ -248,7 +251,8 @@ impl MirrorFetch {
         }
     }
 
-    /// One request. Returns how many bytes arrived, and the mirror's new durable length.
+    /// Sends one request and appends the response to the mirror. Returns how many bytes arrived, and the mirror's new
+    /// durable length.
     async fn take(&self, have: u64, wanted: usize, wait: Duration) -> Result<(usize, u64), FetchFailure> {
         let _share = self.source.budget.reserve(wanted).await;
         self.source.rate.admit().await;
@@ -285,11 +289,13 @@ impl MirrorFetch {
     }
 }
 
-/// Allows another fetch of the volume to start, however this one ended.
+/// A guard that marks the fetch as ended when it is dropped. Another fetch of the volume can then start, even if this
+/// one was cancelled or panicked.
 struct Running {
     targets: Targets,
     volume: VolumeId,
-    /// `Targets::next` has returned `End`, and the volume may have another fetch by now.
+    /// `Targets::next` has already marked the fetch as ended. The guard must not do so again, because another fetch of
+    /// the volume may have started since.
     ended: bool,
 }
 

@@ -72,7 +72,7 @@ fn holders(inner: &Inner, volume: VolumeId) -> Vec<(Arc<Source>, Arc<Link>)> {
     sources.into_iter().flat_map(of_source).collect()
 }
 
-/// All bytes of a range, in as many requests as that takes.
+/// Fetches all bytes of a range, in as many requests as that takes.
 async fn fetch(
     source: &Source,
     link: &Link,

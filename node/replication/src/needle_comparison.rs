@@ -1,11 +1,12 @@
 //! Compares the live needles of a mirror with those of its source, and repairs the mirror.
 //!
-//! Both sides count the needles that end within the length that both have committed. The parts of the volume that
-//! differ are divided until their needles can be listed. Then the deletes of the source are fetched once more, and if
-//! needles are still missing here, the index of the mirror is rebuilt from its data.
+//! The comparison covers the needles that end within the length that both sides have committed. Each side computes a
+//! count and a checksum of these needles. A part of the volume that differs is subdivided until each part has few
+//! enough needles to list. Then the deletes of the source are fetched again. If needles are still missing from the
+//! mirror, its index is rebuilt from its data.
 //!
-//! Invariants: only the volume's own datacenter decides what is deleted, so a difference that remains is listed and
-//! changes no data; the bytes themselves are verified by `verify_worker`.
+//! Invariants: only the volume's own datacenter decides what is deleted, so a remaining difference is only reported,
+//! and no data is changed because of it; the bytes themselves are verified by `verify_worker`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -36,7 +37,7 @@ const DELETES_WAIT: Duration = Duration::from_secs(3);
 /// The maximum number of needles of one mirror that are listed as differences.
 const DIFFERENCES_MAX: usize = 100;
 
-/// A mirror and the node that has the volume itself.
+/// A mirror on this node, and the link to the source's node that it is compared with.
 struct Mirror<'m> {
     inner: &'m Inner,
     source: Arc<Source>,
@@ -48,11 +49,12 @@ struct Mirror<'m> {
     rest: u32,
 }
 
-/// Live needles of the same part of a volume, by key and offset.
+/// Live needles of one part of a volume, by key and offset.
 type Needles = BTreeSet<(NeedleKey, u64)>;
 
 impl Replication {
-    /// Compares a mirror on this node, and sleeps `rest` times as long as the reads here took.
+    /// Compares a mirror on this node with its source. To limit the load, it sleeps after each local read for `rest`
+    /// times as long as the read took.
     pub(crate) async fn compare_mirror(&self, volume: VolumeId, rest: u32) -> Result<(), String> {
         let inner = &*self.inner;
         let status = inner.volumes.state(volume).filter(|status| status.mirror && !status.filling);
@@ -118,7 +120,8 @@ impl Mirror<'_> {
         reply.map_err(|status| reason_of(&status))
     }
 
-    /// The parts whose needles differ, with few enough needles to be listed.
+    /// Finds the parts of the volume in which the needles differ. Each returned part has few enough needles to list
+    /// them in one reply.
     async fn differing_parts(&self) -> Result<Vec<Range<u64>>, String> {
         let (mut parts, mut found) = (std::iter::once(0..self.through).collect::<Vec<_>>(), Vec::new());
         let mut is_first = true;

@@ -1,6 +1,7 @@
 //! Finds the objects that needles belong to, so that reports can show object keys instead of offsets.
 //!
-//! Invariant: only the partitions on this node are searched; failed lookups are cached too.
+//! Invariant: only the partitions on this node are searched; the cache also records the needles for which no object was
+//! found.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,7 @@ impl Inner {
         shared.objects.extend(needles.into_iter().map(|needle| (needle, found.get(&needle).cloned())));
     }
 
-    /// The bucket and the key of a needle that `find_objects` has found.
+    /// The bucket and the key of the object that a needle belongs to, if `find_objects` has found it.
     pub(crate) fn object_of(&self, needle: (VolumeId, NeedleKey)) -> Option<(String, String)> {
         self.verification.shared.lock().objects.get(&needle).cloned().flatten()
     }

@@ -1,8 +1,8 @@
-//! Operator changes to a datacenter's nodes (add, leave, give up), and the data that moves as a result.
+//! Lets an operator add a node, remove it, or declare it lost, and reports how much data has to move as a result.
 //!
 //! The control group commits each change, and repair carries it out.
 //!
-//! Invariants: a node leaves only if all replica codes can be met without it; a node that runs is never given up.
+//! Invariants: a node leaves only if all replica codes can be met without it; a running node is never declared lost.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::driver::Replication;
 /// networks.
 const COPY_SPEED_ASSUMED: u64 = 100 << 20;
 
-/// A node of a datacenter and where it is reached. Field names are part of the API.
+/// A node of a datacenter and its addresses. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
@@ -31,7 +31,7 @@ pub struct NodeEntry {
     pub grpc: String,
     pub bulk: String,
     pub gossip: String,
-    /// The gRPC and the bulk port as nodes of other datacenters reach them.
+    /// The addresses at which nodes of other datacenters reach the gRPC port and the bulk port.
     pub grpc_outside: String,
     pub bulk_outside: String,
 }
@@ -63,25 +63,26 @@ pub struct AddedNode {
     pub nodes: Vec<NodeEntry>,
 }
 
-/// A node that is leaving or was given up, and the data that has to be moved or copied again as a result.
+/// A node that is leaving or was declared lost, and the data that has to be moved or copied again as a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedNode {
     pub name: String,
     pub datacenter: String,
-    /// What it holds: replicas of this datacenter's volumes, and mirrors of others', with their bytes.
+    /// The number and size of the node's replicas of this datacenter's volumes. `mirrors` and `mirror_bytes` are the
+    /// same figures for its mirrors of other datacenters' volumes.
     pub replicas: u64,
     pub bytes: u64,
     #[serde(default)]
     pub mirrors: u64,
     #[serde(default)]
     pub mirror_bytes: u64,
-    /// How long the move takes at a usual speed.
+    /// The estimated duration of the move, at `COPY_SPEED_ASSUMED`.
     #[serde(default)]
     pub seconds: u64,
 }
 
 impl Replication {
-    /// Adds a node, which may start from then on.
+    /// Adds a node to the cluster map. The node may be started after that.
     ///
     /// # Errors
     /// `BadNode`; `Nodes` when the name was used before or the datacenter has no map yet.
@@ -126,11 +127,11 @@ impl Replication {
         Ok(self.content(node.id, node.info.name.to_string()))
     }
 
-    /// Gives up a node: it will never return, and what it held is repaired from other copies. With `is_trial` nothing
-    /// changes.
+    /// Declares a node permanently lost. Its replicas and mirrors are recreated from other copies. With `is_trial`
+    /// nothing changes.
     ///
     /// # Errors
-    /// `NoSuchNode`; `NodeRuns`; and why control did not commit it.
+    /// `NoSuchNode`; `NodeRuns`; or the reason why the control group did not commit the change.
     pub async fn lose_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
         let (control, node) = (&self.inner.control, self.node_named(name)?);
         if control.is_live(node.id) {
@@ -143,7 +144,7 @@ impl Replication {
         Ok(content)
     }
 
-    /// A node that was added and has never started.
+    /// The id of the node with this name, if it was added and has never started.
     fn joining(&self, name: &str) -> Option<NodeId> {
         let map = self.inner.control.map()?;
         let mut joining = map.nodes.iter().filter(|node| node.state == NodeState::Joining);
@@ -177,7 +178,8 @@ impl Replication {
 }
 
 impl ReplicationError {
-    /// Whether a change of the nodes was refused because of its content, so that a retry is refused as well.
+    /// Whether the requested change of a node or datacenter conflicts with the state of the cluster. A retry would then
+    /// be refused too.
     pub fn is_conflict(&self) -> bool {
         match self {
             Self::NodeRuns { .. } => true,

@@ -1,6 +1,6 @@
 //! Queries the data that other datacenters have from this one. That data consists of this datacenter's logs, which
-//! every member keeps as received, and the mirrors of its volumes. A datacenter that restarts from its last node
-//! fetches back what that node is missing (`explicit-restart`).
+//! every member keeps as received, and the mirrors of its volumes. A datacenter that restarts from its last node uses
+//! this to recover the data that the node is missing (`explicit-restart`).
 //!
 //! This module works without a running node. Invariant: every call has a deadline, and each node of a datacenter is
 //! queried once.
@@ -26,13 +26,13 @@ use crate::{ReplicationConfig, ReplicationError};
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The other datacenters.
+/// Clients for the nodes of all other datacenters.
 pub struct OwnLogs {
     local: LocalNode,
     datacenters: BTreeMap<DatacenterId, (DatacenterName, Vec<ReplicationClient<Channel>>)>,
 }
 
-/// Another datacenter's entries of a log that follow the local end of the log.
+/// The entries of a log that another datacenter has beyond the end of the local copy.
 #[derive(Debug)]
 pub struct KeptLog {
     pub partition: PartitionId,
@@ -71,12 +71,12 @@ impl OwnLogs {
         self.datacenters.iter().map(|(id, (name, _))| (*id, name))
     }
 
-    /// Fetches from a datacenter the entries after the ends of these logs, or a part of them if there are many. Logs in
-    /// which it has no further entries are left out. All `heads` must have the same origin: either this datacenter or
-    /// the queried one.
+    /// Fetches from `datacenter` the log entries that follow `heads`. If there are many, only the first ones are
+    /// returned. A log is omitted from the result if the datacenter has no further entries of it. All `heads` must have
+    /// the same origin: either this datacenter or the queried one.
     ///
     /// # Errors
-    /// The reason why the datacenter did not respond for all of the logs.
+    /// The reason why at least one log could not be queried at any node of the datacenter.
     pub async fn behind(
         &self,
         datacenter: DatacenterId,
@@ -162,8 +162,8 @@ impl OwnLogs {
     }
 }
 
-/// The volumes of which `datacenter` has these mirrors. Two kinds of mirrors are left out: those that were not created
-/// yet, and those whose header is unknown because their node is down.
+/// Converts the list of mirrors that `datacenter` has sent into `KeptVolume`s. Two kinds of mirrors are left out: those
+/// that were not created yet, and those whose header is unknown because their node is down.
 ///
 /// # Errors
 /// A running node there has not yet reported the headers of its mirrors.

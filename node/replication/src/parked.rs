@@ -45,11 +45,11 @@ impl Replication {
         parked
     }
 
-    /// Ends the pauses of all mirrors of the selected sources, so that they are retried at once; returns those that
-    /// were parked before.
+    /// Retries the mirrors of the selected sources at once, by ending their back-off pauses. Returns the selected
+    /// mirrors that were parked before the retry.
     ///
     /// # Errors
-    /// An unknown name.
+    /// The request names an unknown datacenter.
     pub fn retry_parked(&self, request: &RetryRequest) -> Result<Vec<ParkedVolume>, ReplicationError> {
         let named: Vec<String> = request.source.iter().cloned().collect();
         let named = self.resolve(&named)?;

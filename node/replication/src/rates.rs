@@ -19,10 +19,10 @@ const SLOTS: usize = 60;
 /// Totals of one link at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
-    /// Entries at the source, and those applied here, over all partitions.
+    /// The number of log entries at the source, and the number applied here, summed over all partitions.
     pub entries_there: u64,
     pub entries_here: u64,
-    /// Bytes of its volumes that are durable here, and those still missing.
+    /// Bytes of the source's volumes that are durable here, and those still missing.
     pub bytes_here: u64,
     pub bytes_pending: u64,
 }
@@ -33,7 +33,7 @@ impl Totals {
     }
 }
 
-/// The growth of these totals per second.
+/// The growth of `Totals` per second.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct PerSecond {
     pub entries_in: f64,
@@ -59,7 +59,7 @@ impl Rates {
                 self.0.clear();
             }
         }
-        // One reading older than the window is kept, so that a rate covers all of it.
+        // One reading older than the window is kept, so that the rate covers the whole window.
         while self.0.get(1).is_some_and(|(at_ms, _)| now_ms.saturating_sub(*at_ms) >= WINDOW_MS)
             || self.0.len() >= READINGS_MAX
         {

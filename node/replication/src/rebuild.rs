@@ -1,12 +1,13 @@
-//! Rebuilds a datacenter that was founded again after it lost all of its disks, from the data that other datacenters
-//! hold.
+//! Rebuilds a datacenter that has lost all of its disks and was started again with empty ones ("founded again"). The
+//! data comes from the other datacenters.
 //!
 //! `full_copy` copies the rows and the end of the log. This module registers the volumes again, from the mirrors of all
 //! other datacenters, and reports what is missing until everything is restored. The nodes then fetch the bytes of their
 //! volumes from the mirrors, as for any replica that is missing (`control`).
 //!
 //! Invariants: no volume is created or listed before every member has listed its mirrors (ids-issued-once,
-//! `one-adopter`); the rebuild ends only when no row and no byte is missing that another datacenter has.
+//! `one-adopter`); the rebuild ends only when this datacenter has recovered all of its rows and bytes that any other
+//! datacenter has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,10 +34,10 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The progress of a rebuild. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildProgress {
-    /// When it was founded again, in milliseconds since the Unix epoch; 0 while it is not known whether that is
-    /// necessary.
+    /// When the datacenter was founded again, in milliseconds since the Unix epoch. It is 0 if the datacenter has lost
+    /// a disk and has not reported since, so that it is unknown whether a rebuild is needed.
     pub since_ms: u64,
-    /// Its volumes are known again. Until then, the amount of missing data is unknown.
+    /// The datacenter has registered its volumes again. Until then, the amount of missing data is unknown.
     pub volumes_known: bool,
     /// All metadata is back.
     pub metadata_complete: bool,
@@ -57,7 +58,7 @@ pub struct RebuildListing {
 }
 
 impl RebuildProgress {
-    /// From a datacenter's own report.
+    /// Reads the progress from a datacenter's own report.
     pub(crate) fn of(status: &RebuildMessage) -> Self {
         Self {
             since_ms: if status.began == 0 { 0 } else { Timestamp::from_raw(status.began).unix_ms() },
@@ -112,9 +113,9 @@ impl Inner {
         Some(format!("its disks were lost, and it does not know its volumes again yet (since {since})"))
     }
 
-    /// Called when a known node of another datacenter boots with an empty disk. The data that its datacenter has
-    /// reported no longer exists, at least on that node. Until it reports again, it counts as having nothing, its own
-    /// writes included.
+    /// Called when a known node of another datacenter boots with an empty disk. The last report of that datacenter is
+    /// then outdated, because the data on that node no longer exists. The report is discarded. Until the datacenter
+    /// reports again, it counts as having no data, not even its own writes.
     pub fn disk_lost(&self, peer: Peer) {
         let Some(source) = self.sources.get(peer.datacenter) else { return };
         let is_silent = !source.responds();
@@ -151,7 +152,7 @@ impl Inner {
         })
     }
 
-    /// Whether the bytes of a volume that was adopted are not on its primary's disk yet.
+    /// Whether a sealed volume, such as one that the rebuild has registered again, is still incomplete on its primary.
     fn is_missing(&self, volume: &VolumeRecord) -> bool {
         let Some(length) = volume.sealed_length.filter(|_| volume.state == VolumeState::Sealed) else { return false };
         !self.is_whole_at(volume.primary, volume, length)
@@ -284,8 +285,8 @@ impl Replication {
         all.map(listing).collect()
     }
 
-    /// Why this datacenter has to copy all partitions before it serves clients; `None` if it does not have to, or once
-    /// the copy is committed.
+    /// The reason why this datacenter must make a full copy of all partitions before it serves clients. `None` if no
+    /// copy is needed, or if the partitions have already committed the decision to copy.
     pub fn copy_to_begin(&self) -> Option<CopyReason> {
         let is_lost = self.inner.rebuild().is_some();
         let is_new = self.own_state() == DatacenterState::Joining;

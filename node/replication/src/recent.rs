@@ -1,8 +1,8 @@
 //! Caches a value that is expensive to compute, for readers that accept a slightly old one.
 //!
-//! It reads no clock; the monotonic time is passed in. Invariant: no reader gets a value older than it accepts.
-//! Concurrent readers that find no usable value each compute their own, because waiting for another reader would block
-//! the thread's other tasks.
+//! It reads no clock; the monotonic time is passed in. Invariant: the returned value is never older than the maximum
+//! age that the reader passes. Concurrent readers that find no usable value each compute their own, because waiting for
+//! another reader would block the thread's other tasks.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ impl<T> Default for Recent<T> {
 }
 
 impl<T> Recent<T> {
-    /// The last value if it is younger than `age_ms_max`, otherwise a new one; with 0 always a new one.
+    /// Returns the cached value if it is younger than `age_ms_max`. Otherwise computes a new value with `make` and
+    /// caches it. An `age_ms_max` of 0 always computes a new value.
     pub fn get(&self, now_ms: u64, age_ms_max: u64, make: impl FnOnce() -> T) -> Arc<T> {
         if let Some((made_ms, value)) = &*self.0.lock()
             && now_ms.saturating_sub(*made_ms) < age_ms_max

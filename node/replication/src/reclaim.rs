@@ -1,14 +1,14 @@
 //! Reclaims the bytes of overwritten and deleted objects, and the log entries that every member has applied.
 //!
-//! Each partition queues its superseded rows. Its leader processes the rows whose replacement has reached every
-//! datacenter (stable-data), and that no running read can still need. It deletes the needles that this datacenter owns
-//! on all replicas, and then drops the rows in one committed command. Every datacenter does so with its own queue;
-//! mirrors get the deletes from the owner (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk
-//! space.
+//! Each partition queues its superseded rows. The partition's leader processes a row when it is *due*: the write that
+//! replaced it has reached every datacenter (stable-data), and no running read can still need it. The leader deletes
+//! those of the row's needles that are in this datacenter's volumes, on all replicas, and then drops the rows in one
+//! committed command. Every datacenter does so with its own queue; mirrors get the deletes from the owner
+//! (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk space.
 //!
 //! Invariants: A row is dropped only when its needles are deleted durably on every replica. The queue is the only
-//! durable state, so a new leader continues from it. A volume that does not respond delays only its own rows.
-//! `ReclaimPace` limits the rate of the work.
+//! durable state, so a new leader continues from it. An unreachable volume delays only the rows that have needles in
+//! it. `ReclaimPace` limits the rate of the work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,29 +39,31 @@ pub(crate) const RECLAIM_LEVEL: FeatureLevel = FeatureLevel(2);
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// A round processes a queue for at most this time. Then it trims the logs, and counts the rows that wait.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long rows whose volumes did not respond wait before a retry.
+/// The time before a row is retried after a delete in one of its volumes has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the losers of conflicts are checked again. A loser is kept so that it can be restored, but its key may
 /// have been deleted since.
 const LOSERS_INTERVAL: Duration = Duration::from_secs(60);
-/// The queue is read from its start at least this often. A write that arrives late and loses a conflict is queued
-/// before rows that were already processed.
+/// The queue is read from its start at least this often. This is needed because a write that arrives late and loses a
+/// conflict is inserted at a position that the current pass has already left behind.
 const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(600);
-/// Rows of a queue that are counted in one round, for the figures.
+/// The maximum number of queued rows that one round counts for the status report.
 const ROWS_COUNTED_MAX: usize = 20_000;
 /// The number of entries that each log keeps although every member has applied them. A datacenter whose disk was
 /// restored from a recent copy continues from them.
 const LOG_ENTRIES_KEPT: u64 = 1024;
-/// The most trimming commands to one log in one round.
+/// The maximum number of trim commands for one log in one round.
 const TRIMS_IN_ROUND_MAX: usize = 16;
-/// The most commands to one partition in one round that count its rows for the usage of buckets.
+/// The maximum number of `count_usage` commands for one partition in one round. Each command adds some rows to the
+/// usage of their buckets.
 const COUNTS_IN_ROUND_MAX: usize = 64;
-/// The space of removed rows is freed after this many rows, or after this time if there are fewer.
+/// A partition is compacted, to free the space of removed rows, when this many log entries were trimmed. If fewer were
+/// trimmed, it is compacted after `COMPACT_INTERVAL`.
 const COMPACT_AFTER_ENTRIES: u64 = 100_000;
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// Replaces `COMPACT_INTERVAL` while clients send requests and the disk has room.
 const COMPACT_INTERVAL_BUSY: Duration = Duration::from_secs(900);
-/// A lag of stable-data above this is given as the reason for waiting.
+/// If stable-data is further behind than this, the status reports that lag as the reason why rows wait.
 const LAG_MS_SHOWN: u64 = 20_000;
 
 /// What waits for reclaim in one datacenter. Field names are part of the API.
@@ -123,7 +125,8 @@ impl ReclaimState {
 struct Queue {
     /// The last row that was looked at.
     after: Option<ReclaimName>,
-    /// When the queue is read from its start again, as soon as the current pass has no due rows left.
+    /// The earliest time for the next pass, which reads the queue from its start. The current pass must also have no
+    /// due rows left.
     restart_at: Instant,
     /// When the queue last had no due rows after `after`.
     caught_up_at: Instant,
@@ -147,7 +150,8 @@ impl Queue {
 /// Rows of a queue that are due.
 struct Batch {
     rows: Vec<Reclaimable>,
-    /// The rows' needles that are in volumes of this datacenter or of a forgotten one, and not in use.
+    /// The needles to delete, by volume. Only volumes of this datacenter or of a forgotten one are included. Needles
+    /// that a live row still uses are left out.
     needles: BTreeMap<VolumeId, Needles>,
     /// Rows that were left out, because they lost a conflict and can still be restored.
     losers: usize,
@@ -218,7 +222,8 @@ struct Worker {
     replicas: Replicas,
     /// Locked while a batch waits for its turn and is read.
     pace: tokio::sync::Mutex<ReclaimPace>,
-    /// For each partition that this node leads, the stamp up to which no read needs superseded rows any more.
+    /// A timestamp for each partition that this node leads. Rows that were superseded at or before it are no longer
+    /// needed by any read.
     unread: Mutex<BTreeMap<PartitionId, Timestamp>>,
     /// The renames of earlier incarnations of this datacenter are complete.
     has_completed_renames: AtomicBool,
@@ -295,8 +300,8 @@ impl Worker {
         loop {
             tokio::time::sleep_until(began + ROUND_INTERVAL).await;
             began = Instant::now();
-            // Wait only for the feature level and a control leader. Keep working on a full disk, because reclaim frees
-            // space on it.
+            // Skip the round only if the feature level is too low or the control group has no leader. A full disk does
+            // not stop reclaim, because reclaim frees space on it.
             if inner.control.feature_level() < RECLAIM_LEVEL || !inner.control.is_led() {
                 continue;
             }
@@ -349,15 +354,16 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether the renames from before a loss of log entries are complete. Until then two names may share the same
-    /// bytes, so no bytes may be deleted (`one-owner-after-a-move`).
+    /// Whether all renames are complete that this datacenter made before it lost log entries, in an earlier
+    /// incarnation. Until then, two object keys may share the same bytes, so no bytes may be deleted
+    /// (`one-owner-after-a-move`).
     async fn has_completed_renames(&self, partition: PartitionId) -> Result<bool, String> {
         let state = queries::state(&self.inner.meta.local_view(partition).map_err(in_words)?).map_err(in_words)?;
         if state.incarnation == Incarnation(0) || self.has_completed_renames.load(Ordering::Relaxed) {
             return Ok(true);
         }
-        // Do not check the renames before any rows are due. Only then has every partition begun to copy what it has
-        // lost.
+        // Check the renames only once rows can be due. Before that, a partition may not have begun to copy the rows
+        // that it has lost, and the check would miss its renames.
         if self.unread(partition) == Timestamp::ZERO {
             return Ok(false);
         }
@@ -455,7 +461,7 @@ impl Worker {
         Ok(batch)
     }
 
-    /// Removes log entries that are released (trim-the-released).
+    /// Removes the log entries that every member has applied (trim-the-released).
     async fn trim(&self, partition: PartitionId) -> Result<(), String> {
         let (inner, own) = (&self.inner, self.inner.own());
         let trimmable = {
@@ -507,7 +513,7 @@ impl ReclaimState {
     }
 }
 
-/// When the removed rows of a partition on this node were last returned to the file system.
+/// The last compaction of a partition on this node: its time, and the number of log entries trimmed until then.
 struct Compaction {
     at: Instant,
     trimmed: u64,

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The most rows per second over the partitions that this node leads.
+/// The maximum number of rows per second, summed over the partitions that this node leads.
 const ROWS_PER_SECOND_MAX: u64 = 50_000;
 /// While clients send requests, this many rows per second are processed, plus one row for each request.
 const ROWS_PER_SECOND_BUSY: u64 = 5_000;
-/// A queue that has had due rows for this long is processed at full speed. The reduced speed follows only this node's
-/// requests, but other nodes and datacenters add rows too.
+/// A queue that has had due rows for this long is processed at full speed. The reduced speed can be too low, because it
+/// depends only on this node's requests, while other nodes and datacenters add rows too.
 const BEHIND_MAX: Duration = Duration::from_secs(300);
 /// A node with fewer requests per second is idle. The limit is above zero because the node's own workers send requests
 /// too.
@@ -47,7 +47,7 @@ impl ReclaimPace {
         self.requests_per_second < REQUESTS_PER_SECOND_IDLE
     }
 
-    /// Notes a batch of `rows` rows that began at `began`, and so delays the next one.
+    /// Records that a batch of `rows` rows began at `began`, and sets the earliest start of the next batch.
     pub(crate) fn note_batch(&mut self, speed: Speed, began: Instant, rows: usize) {
         let rate = match speed {
             Speed::Full => ROWS_PER_SECOND_MAX,
@@ -65,7 +65,8 @@ pub(crate) enum Speed {
 }
 
 impl Speed {
-    /// `behind`: for how long the queue has had due rows without a break.
+    /// Chooses the speed. `has_room` is false if the disk is full. `behind` is how long the queue has continuously had
+    /// due rows.
     pub(crate) fn of(is_idle: bool, has_room: bool, behind: Duration) -> Self {
         if is_idle || !has_room || behind > BEHIND_MAX { Self::Full } else { Self::Reduced }
     }

@@ -1,11 +1,12 @@
 //! Relays: while a datacenter can't be reached, its log and the bytes of its volumes come from another member that has
 //! them (`any-member-relays`).
 //!
-//! `replicator::RelayChoice` selects the relay, and both lanes follow that choice. This module serves the volumes of
-//! another datacenter as this one knows them, and keeps what the fetches of mirrors need to know about the relay.
+//! `replicator::RelayChoice` selects the relay, and both lanes follow that choice. This module covers both sides. On
+//! the relay, it lists another datacenter's volumes. On the destination, it records which of the relay's nodes has each
+//! mirror.
 //!
-//! Invariants: a relay repeats what the origin has reported, never more, so that the data watermark (W_data) at the
-//! destination is correct; it sends only bytes that its own mirror has verified.
+//! Invariants: a relay passes on only what the origin (the datacenter that owns the volumes) has reported, so that the
+//! data watermark (W_data) at the destination is correct; a relay sends only bytes that its own mirror has verified.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::sources::{Link, Source};
 /// How long a call to a relay waits for news. It is short so that the lanes return to the origin soon after it responds
 /// again.
 pub(crate) const RELAY_WAIT: Duration = Duration::from_secs(1);
-/// The shortest time between two lists of one long poll.
+/// How long a long poll waits for further changes before it sends the volume list.
 const LIST_LINGER: Duration = Duration::from_millis(20);
 
 /// Where the log and the volumes of a source come from now.
@@ -30,14 +31,14 @@ pub(crate) enum Way {
     /// From the source itself.
     Direct,
     Relay(Arc<Source>),
-    /// It was forgotten, and no other member responds.
+    /// The source was forgotten, and no other member responds.
     Nowhere,
 }
 
 /// The member that relays the bytes of a source's volumes.
 pub(crate) struct MirrorRelay {
     pub through: Arc<Source>,
-    /// The node there that has the mirror.
+    /// For each volume, the relay's node that has the mirror.
     holders: BTreeMap<VolumeId, NodeId>,
 }
 
@@ -49,7 +50,8 @@ impl MirrorRelay {
         Self { through, holders: holders.collect() }
     }
 
-    /// Adds the nodes that an earlier list of the same relay has named: a list may omit sealed volumes.
+    /// Adds the holders from an earlier list of the same relay. This is needed because a list may omit unchanged sealed
+    /// volumes.
     pub fn and(mut self, earlier: Option<&Self>) -> Self {
         if let Some(earlier) = earlier.filter(|earlier| earlier.through.id() == self.through.id()) {
             for (volume, node) in &earlier.holders {
@@ -59,7 +61,8 @@ impl MirrorRelay {
         self
     }
 
-    /// The node that has the mirror, and after failures the others in turn.
+    /// The link to the relay's node that has the mirror. After failed attempts, the relay's other nodes are tried in
+    /// turn.
     pub fn link(&self, volume: VolumeId, failures: usize) -> Arc<Link> {
         match self.holders.get(&volume) {
             Some(node) => self.through.link_of_or_another(*node, failures),
@@ -78,8 +81,8 @@ pub(crate) struct KnownVolumes {
 impl KnownVolumes {
     /// Stores a list from the source itself or from a relay. Lists from older releases do not say where a volume is to
     /// be stored, and can't be relayed. A list that contains a volume of unknown state does not advance
-    /// `registry_closed`. The relayed list would omit that volume, and W_data at this relay's destinations would be too
-    /// high (closed-before-watermark).
+    /// `registry_closed`. Otherwise this node would relay a list that claims to be complete without that volume, and
+    /// the data watermark at the destinations would be too high (closed-before-watermark).
     pub fn take(&mut self, reply: &VolumesReply) {
         let (repeatable, other): (Vec<_>, Vec<_>) =
             reply.volumes.iter().filter(|info| !info.unreported).partition(|info| !info.stored_in.is_empty());
@@ -127,7 +130,8 @@ impl Inner {
         known.filter(|known| known.source == from).any(|known| known.through == own)
     }
 
-    /// W_meta[source → destination] by the destination's last report; zero without one.
+    /// The metadata watermark (W_meta) of the link from `source` to `destination`, according to the destination's last
+    /// report. Zero if there is no report.
     fn reported_meta(&self, source: DatacenterId, destination: DatacenterId) -> Timestamp {
         let reports = self.observed.cached.lock();
         let known = reports.get(&destination).into_iter().flat_map(|report| &report.sources);
@@ -135,8 +139,8 @@ impl Inner {
         Timestamp::from_raw(known.unwrap_or(0))
     }
 
-    /// The volumes of another datacenter as this one knows them, for a member that can't reach it. Waits like the
-    /// listing of this datacenter's own volumes.
+    /// Lists the volumes of `origin` as this datacenter knows them, for a `caller` that can't reach `origin`. Like the
+    /// listing of this datacenter's own volumes, it is a long poll that waits for a change.
     pub(crate) async fn relayed_volumes(
         &self,
         origin: &Source,

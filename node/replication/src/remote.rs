@@ -1,8 +1,8 @@
 //! Services that object operations need from other datacenters: bytes that are not here, and write freezes for a
 //! bucket's deletion.
 //!
-//! Invariants: a fetch reads only bytes stored on the called node (it is never proxied again); every other member
-//! confirms a write freeze, or the call fails and names the unreachable one.
+//! Invariants: a fetch reads only bytes stored on the called node (it is never proxied again); a write freeze succeeds
+//! only if every other member confirms it, and otherwise the error names the unreachable member.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -40,8 +40,8 @@ const FETCH_DEADLINE: Duration = Duration::from_secs(20);
 /// How long to wait for one holder before the next one is queried as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
-/// How long a read waits for the blob lane before it requests the bytes itself. The bytes usually leave the source
-/// before the row that refers to them.
+/// How long a read waits for the blob lane before it requests the bytes itself. The wait is usually enough, because the
+/// source sends the bytes before the row that refers to them.
 const MIRROR_HEAD_START: Duration = Duration::from_millis(10);
 
 #[async_trait]
@@ -156,7 +156,8 @@ impl Replication {
         }
     }
 
-    /// Whether the volume is mirrored here by a working lane: its bytes may be in transit.
+    /// Whether this node has a mirror of the needle's volume and the blob lane works. If so, the needle may already be
+    /// in transit.
     fn is_followed(&self, fid: Fid) -> bool {
         let source = self.inner.sources.get(fid.volume.datacenter());
         let lane_works = source.is_some_and(|source| source.facts.lock().blob_lane == LaneState::Responding);

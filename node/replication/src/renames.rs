@@ -2,12 +2,12 @@
 //! happens when the datacenter that made them has lost the end of a log (`meridian_index`, `old_names`). Also undoes a
 //! forgotten datacenter's rename if only the removal of the old name has arrived.
 //!
-//! Every rename is checked, in every datacenter, by the leader of the partition with its new name. Usually the old name
-//! is removed already, and only the row of the rename is dropped.
+//! Every datacenter checks every rename. The check runs on the leader of the partition that has the new name. Usually
+//! the old name is removed already, and only the row that records the rename is dropped.
 //!
-//! Invariants (`one-owner-after-a-move`): a row is dropped only when every member has the removal of each old name; the
-//! renames of a lost datacenter are complete before it is forgotten; a datacenter that has lost some of its own entries
-//! deletes no bytes before its earlier renames are complete.
+//! Invariants (`one-owner-after-a-move`): the row of a rename is dropped only when every member has the removal of each
+//! old name; the renames of a lost datacenter are complete before it is forgotten; a datacenter that has lost some of
+//! its own entries deletes no bytes before its earlier renames are complete.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,8 +70,9 @@ impl Inner {
         Ok(())
     }
 
-    /// Ensures that each object that a lost datacenter has renamed has one name. Call it when this datacenter has all
-    /// of the lost one's log entries that any survivor has, and before it is forgotten.
+    /// Ensures that each object that a lost datacenter has renamed has exactly one name. Call it after this datacenter
+    /// has fetched all remaining log entries of the lost datacenter from the survivors, and before the lost datacenter
+    /// is forgotten.
     pub(crate) async fn complete_renames_of(&self, lost: DatacenterId) -> Result<(), String> {
         let partitions = || self.meta.partitions().filter(|partition| !partition.is_catalog());
         let (mut renamed, mut known_through) = (BTreeSet::new(), Timestamp::MAX);
@@ -96,8 +97,9 @@ impl Inner {
                 }
             }
         }
-        // Restore each old name whose new name never arrived. A removal after `known_through` is not settled yet. So if
-        // its new name had arrived, the rename would still be open and listed in `renamed`.
+        // Restore each old name whose new name never arrived. Only removals after `known_through` can be affected.
+        // These are not settled yet, so the rows of their renames have not been dropped. If the new name had arrived,
+        // the old name would therefore be in `renamed`.
         for partition in partitions() {
             let mut after = known_through;
             loop {
@@ -176,7 +178,8 @@ impl Inner {
         Ok(complete)
     }
 
-    /// Whether this datacenter may have made renames before this incarnation whose old names still exist.
+    /// Whether a rename that this datacenter made before `incarnation` may still have its old name. Also true while a
+    /// partition is incomplete, because its renames are then unknown.
     pub(crate) async fn has_renames_before(&self, incarnation: Incarnation) -> Result<bool, String> {
         for partition in self.meta.partitions().filter(|partition| !partition.is_catalog()) {
             let view = self.meta.read(partition).await.map_err(in_words)?;

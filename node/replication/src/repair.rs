@@ -26,13 +26,14 @@ pub struct RepairListing {
     /// Nodes that leave, and what is still on them.
     #[serde(default)]
     pub leaving: Vec<RemovedNode>,
-    /// Mirrors of other datacenters' sealed volumes: those that are whole, and those that are fetched again.
+    /// The number of mirrors of other datacenters' sealed volumes that are complete. `mirrors_fetched` counts the
+    /// mirrors that are being fetched again.
     pub mirrors_whole: u64,
     pub mirrors_fetched: u64,
     /// Deleted data that still occupies the disks of this datacenter, mirrors included.
     #[serde(default)]
     pub deleted_bytes: u64,
-    /// Space that the node that received the request has freed since its start.
+    /// The space that the responding node has freed since it started.
     #[serde(default)]
     pub freed_bytes: u64,
     pub bytes_per_second: u64,
@@ -114,7 +115,7 @@ impl Replication {
     /// Pauses repair or resumes it.
     ///
     /// # Errors
-    /// Why control did not commit it.
+    /// The reason why the control group did not commit the change.
     pub async fn pause_repair(&self, paused: bool) -> Result<RepairListing, ReplicationError> {
         self.inner.control.pause_repair(paused).await?;
         // Report the requested value of `paused`, because this node may not have applied the change yet.

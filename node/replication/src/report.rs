@@ -34,11 +34,11 @@ use crate::rebuild::add_rebuild_status;
 use crate::recent::Recent;
 use crate::sources::{LaneState, Source, SourceFacts};
 
-/// A conflict counts as one of the last day if its loser's stamp is at most this old.
+/// The report counts the conflicts of the last day: those whose losing write is at most this old.
 const CONFLICTS_AGE_MS: u64 = 24 * 60 * 60 * 1000;
-/// The most conflicts of one partition that are counted; larger numbers are shown as this one.
+/// The maximum number of the last day's conflicts that are counted in one partition.
 const CONFLICTS_COUNTED_MAX: usize = 10_000;
-/// The number of entries from the start of the log, and from its end, from which its size is estimated.
+/// The size of a log is estimated from this many entries at its start, and as many at its end.
 const LOG_SAMPLE_ENTRIES: usize = 16;
 
 /// How long a datacenter's report waits for its other nodes.
@@ -188,7 +188,7 @@ fn add_bytes(report: &mut StatusReply, bytes: OwnBytes) {
     }
 }
 
-/// Several nodes have a replica of one partition: the most advanced one counts.
+/// Merges the sequences of two reports. If both have a sequence for a partition, the higher one is kept.
 fn add_sequences(ours: &mut Vec<PartitionSequence>, theirs: Vec<PartitionSequence>) {
     for other in theirs {
         match ours.iter_mut().find(|known| known.partition == other.partition) {
@@ -268,7 +268,7 @@ fn node_report(inner: &Inner) -> StatusReply {
     }
 }
 
-/// Totals of the own log over the partitions.
+/// Totals of this datacenter's log, over the partitions.
 #[derive(Default)]
 struct OwnLog {
     heads: Vec<PartitionSequence>,
@@ -330,11 +330,11 @@ fn catalog_position(inner: &Inner) -> u64 {
     own + others.map(|cursor| cursor.position.sequence.0).sum::<u64>()
 }
 
-/// Committed bytes of own volumes.
+/// Committed bytes of this datacenter's volumes.
 struct OwnBytes {
-    /// By the datacenter that has to mirror them.
+    /// For each other datacenter, the bytes that it has to mirror.
     mirrored_to: Vec<DatacenterBytes>,
-    /// The bytes that some other datacenter has to mirror, and the bytes that none has to.
+    /// The bytes of volumes that have a mirror. `unmirrored` counts the bytes of volumes that have none.
     mirrored: u64,
     unmirrored: u64,
 }
@@ -385,7 +385,8 @@ fn source_status(inner: &Inner, source: &Source, committed: &[WatermarkReport]) 
         .map(|(partition, head)| head.saturating_sub(applied.get(partition).copied().unwrap_or(0)))
         .sum();
     let (state, reason) = match link_state(&facts, pending_entries) {
-        // A source with a wrong clock may issue no stamps at all. Then no stream is held, so check the offset too.
+        // A wrong clock usually shows as a held stream. But a source with a wrong clock may issue no stamps at all, and
+        // then no stream is held. So check the clock offset too.
         (LinkState::Ok | LinkState::CatchingUp, _) if inner.clock.is_too_far_ahead(clock_offset_ms) => {
             (LinkState::ClockSkewed, format!("its clock is {clock_offset_ms} ms ahead"))
         }
@@ -474,7 +475,7 @@ fn link_state(facts: &SourceFacts, pending_entries: u64) -> (LinkState, String) 
     }
 }
 
-/// Describes what delays a wait.
+/// Describes why the watermarks of `source` have not reached `wanted` yet.
 pub(crate) fn held_back_by(inner: &Inner, source: &Source, wanted: Timestamp) -> String {
     let (meta, data) = inner.watermarks(source);
     let facts = source.facts.lock();
@@ -509,7 +510,7 @@ fn word(state: LinkState) -> &'static str {
     }
 }
 
-/// The other node here whose mirrors of a source are furthest behind; None when it is this one.
+/// The name of the node in this datacenter whose mirrors of a source are furthest behind. `None` if that is this node.
 fn slowest_sibling(inner: &Inner, source: &Source) -> Option<String> {
     let slowest = inner.control.slowest_mirror_node(source.id())?;
     inner.siblings.get(slowest).map(|sibling| sibling.name.to_string())

@@ -1,11 +1,12 @@
 //! The cluster membership as other datacenters report it, while this datacenter has no catalog that records it.
 //!
 //! A datacenter that is new or has lost its disks begins with the datacenters that `node.toml` names. Since that file
-//! was written, some may have been forgotten and others added. The catalogs of the other datacenters record this, and
-//! each is read before a partition is copied.
+//! was written, some may have been forgotten and others added. The catalogs of the other datacenters record this, so
+//! they are read before any partition is copied.
 //!
-//! Invariants: a datacenter that any member has given up is neither copied from nor waited for; no copy begins until
-//! this node is connected to every member that another datacenter has named (silent-member-counts-zero).
+//! Invariants: a datacenter that any member has declared lost or forgotten is neither copied from nor waited for; no
+//! copy begins until this node is connected to every member that another datacenter has named
+//! (silent-member-counts-zero).
 
 use std::collections::BTreeMap;
 
@@ -43,7 +44,7 @@ impl ReportedMembers {
 }
 
 impl Inner {
-    /// Whether a datacenter was declared lost or forgotten, by the catalog here or that of another member.
+    /// Whether a datacenter was declared lost or forgotten, according to the local catalog or another member's catalog.
     pub fn is_given_up(&self, datacenter: DatacenterId) -> bool {
         !self.state_of(datacenter).is_accepted() || self.reported_members.is_given_up(datacenter)
     }
@@ -51,7 +52,7 @@ impl Inner {
     /// Reads the list of members from the catalog of one member.
     ///
     /// # Errors
-    /// It does not respond, or names a member that is not connected here yet.
+    /// The member does not respond, or its catalog names a member to which this node is not connected yet.
     pub async fn learn_members_from(&self, source: &Source) -> Result<(), String> {
         let rows = self.rows_at(source).await;
         let rows = rows.map_err(|reason| format!("can't get the member list from {}: {reason}", source.peer.name))?;
@@ -63,7 +64,7 @@ impl Inner {
         }
     }
 
-    /// Queries all other members about one that does not respond: it may have been given up.
+    /// Reads the member lists of all members except `silent`, to learn whether `silent` was declared lost or forgotten.
     pub async fn learn_fate_of(&self, silent: DatacenterId) {
         let others = self.sources.all().into_iter().filter(|source| source.id() != silent);
         join_all(others.map(|source| async move { drop(self.learn_members_from(&source).await) })).await;

@@ -1,11 +1,12 @@
 //! Tracks the sealed volumes of a source datacenter. The source lists them only when they have changed, because there
 //! may be very many, and a long poll returns several times a second.
 //!
-//! This module also tracks which of their mirrors on this node are not complete yet, and commits each mirror that
-//! becomes complete. Such a mirror is not moved when this node goes silent.
+//! This module also tracks which of this node's mirrors of these volumes are still incomplete. When a mirror becomes
+//! complete, that fact is committed in the control group. A complete mirror is not moved to another node when this node
+//! stops responding.
 //!
-//! Invariant: a volume is omitted from the list only after it was processed; every `LIST_INTERVAL` all volumes are
-//! listed, even if the source's token (a hash of its sealed volumes) is unchanged.
+//! Invariant: the source omits a volume from its list only after this node has processed that volume; every
+//! `LIST_INTERVAL` all volumes are listed, even if the source's token (a hash of its sealed volumes) is unchanged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,9 +23,11 @@ const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct SealedVolumes {
-    /// The token of the last reply, when it was first received, and how many mirrors of the source this node held then.
+    /// Describes the last full list: its token, when it was received, and how many mirrors of the source this node held
+    /// then.
     listed: Option<(u64, Instant, usize)>,
-    /// Mirrors on this node that are not committed as whole, with the length of their volumes.
+    /// The mirrors on this node that the control group has not yet recorded as complete, with the sealed lengths of
+    /// their volumes.
     growing: BTreeMap<VolumeId, u64>,
 }
 

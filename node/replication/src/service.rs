@@ -1,7 +1,7 @@
 //! The gRPC service `Replication`, which the other datacenters call.
 //!
-//! Invariants: the caller is checked before anything else; a wait is limited here whatever the caller requests; a
-//! response never exceeds the named limits.
+//! Invariants: the caller is checked before anything else; every wait has an upper limit (`WAIT_MAX`, `AWAIT_MAX`),
+//! whatever the caller requests; a response never exceeds the size limits, such as `LOG_BATCH_SIZE_MAX`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -42,8 +42,8 @@ const AWAIT_MAX: Duration = Duration::from_secs(100);
 /// The minimum time between two responses to a waiting datacenter. It batches commits that follow each other quickly,
 /// so that they do not cost one exchange each. On a link with a longer round trip this never delays anything.
 const PULL_INTERVAL_MIN: Duration = Duration::from_millis(4);
-/// How long a volume list waits for further changes before it is sent. This does not delay the bytes, which waiting
-/// range requests deliver.
+/// How long a volume list waits for further changes before it is sent. This does not delay the bytes of the volumes,
+/// because mirrors fetch them with separate long polls.
 const LIST_LINGER: Duration = Duration::from_millis(20);
 /// The maximum number of cursors in one pull: one for each partition and one for the catalog.
 const CURSORS_MAX: usize = meridian_types::limits::PARTITIONS_MAX as usize + 1;
@@ -67,19 +67,19 @@ pub struct BootKnowledge {
     pub incarnation: Incarnation,
     /// Whether this node's disk is unused. An unused disk remembers no boots.
     pub disk: DiskState,
-    /// The cluster map of that node's datacenter.
+    /// The cluster map of the booting node's datacenter.
     pub map: Option<DatacenterMap>,
-    /// The map is that of this datacenter, and the control group has committed it.
+    /// Whether `map` is this datacenter's own map, as committed by the control group.
     pub is_map_committed: bool,
     /// The incarnation under which this datacenter was founded again after all of its disks were lost.
     pub founded_again: Option<Incarnation>,
 }
 
-/// Serves nodes that boot, also before this node's control group runs.
+/// Looks up what this node knows about a booting node. It works even before this node's control group runs.
 pub type BootMemory = Arc<dyn Fn(Peer) -> BootKnowledge + Send + Sync>;
 
 impl ReplicationService {
-    /// Until `set` it serves only booting nodes, from `clock` and `memory`.
+    /// Creates the service. Until `set` is called, it serves only the `boot` call, using `clock` and `memory`.
     pub fn new(local: LocalNode, members: Members, clock: Arc<HybridClock>, memory: BootMemory) -> Self {
         Self { local, members, clock, memory, driver: Arc::default() }
     }
@@ -123,7 +123,8 @@ impl ReplicationService {
     }
 }
 
-/// The state of a volume of this datacenter as its primary reported it, and whether no report has arrived yet.
+/// Returns the state of one of this datacenter's volumes, as its primary reported it. The flag is true if the primary
+/// has not reported yet.
 fn own_volume(inner: &Inner, record: &meridian_control::VolumeRecord) -> (Option<NodeVolumeState>, bool) {
     if record.primary == inner.config.local.node {
         let state = inner.volumes.state(record.id).filter(|state| !state.mirror);
@@ -194,8 +195,8 @@ impl ReplicationRpc for ReplicationService {
                 peer.datacenter
             )));
         }
-        // Respond even if the boot counter is refused: the caller must learn that its disks went back
-        // (rollback-detected).
+        // Respond even if the boot counter is refused: the caller must learn that its disk was restored from an older
+        // copy (rollback-detected).
         let record = PeerRecord {
             datacenter: peer.datacenter,
             node: peer.node,
@@ -304,10 +305,11 @@ impl ReplicationRpc for ReplicationService {
                     generation: record.generation.0,
                     epoch: record.epoch.0,
                     code: record.code.to_string(),
-                    // A sealed volume has its sealed length, whatever is left of its file here (committed-bytes-only,
-                    // closed-before-watermark).
+                    // Report the sealed length of a sealed volume, even if the local file is shorter
+                    // (committed-bytes-only, closed-before-watermark).
                     committed_bytes: record.sealed_length.unwrap_or_else(|| state.map_or(0, |state| state.committed)),
-                    // Nothing in a volume is stamped at or below its creation, even while it has no file yet.
+                    // Every needle is stamped after its volume was created. So the creation time is a valid closed
+                    // timestamp, even while the volume has no file yet.
                     closed: state.map_or(record.created, |state| state.closed.max(record.created)).raw(),
                     sealed: record.sealed_length.is_some(),
                     mirrored_here: record.state != VolumeState::Dropped && record.mirrors.contains(&peer.datacenter),
@@ -556,7 +558,7 @@ impl ReplicationRpc for ReplicationService {
     }
 }
 
-/// Parses a 16-byte id, such as that of one run of a node, or of an attempt to freeze writes.
+/// Parses a 16-byte id, such as the session id of a node's process, or the id of an attempt to freeze writes.
 #[allow(clippy::result_large_err)] // tonic's own error type
 pub(crate) fn name_of(field: &'static str, bytes: &[u8]) -> Result<RequestId, Status> {
     let bytes = <[u8; 16]>::try_from(bytes);
@@ -641,8 +643,8 @@ fn collect_batches(inner: &Inner, request: &PullLogsRequest) -> Result<Vec<Parti
                 ..PartitionBatch::default()
             }),
             Look::News(news) => {
-                // Once the budget is used up the rest waits for the next pull; the first partition always makes
-                // progress.
+                // Once the budget is used up, the remaining partitions wait for the next pull. The first partition with
+                // new entries always makes progress.
                 if budget == 0 {
                     continue;
                 }
@@ -667,9 +669,9 @@ struct News {
     from: Option<meridian_types::Sequence>,
 }
 
-/// The entries after a cursor in this datacenter's log, or in the copy of another datacenter's log. In the second case,
-/// either the caller can't reach that datacenter (`any-member-relays`), or the log is the caller's own and the caller
-/// may have lost its last entries (`explicit-restart`).
+/// Checks what follows a cursor. The cursor usually points into this datacenter's log, but it may point into the local
+/// copy of another datacenter's log. In that case, either the caller can't reach that datacenter (`any-member-relays`),
+/// or the log is the caller's own and the caller may have lost its last entries (`explicit-restart`).
 fn look(inner: &Inner, cursor: &PartitionCursor) -> Result<Look, Status> {
     let partition = fields::partition("partition", cursor.partition)?;
     let position = fields::position("position", cursor.position.as_ref())?;
@@ -745,7 +747,8 @@ impl News {
     }
 }
 
-/// Whether the replica here knows a leader; one that does not may be disconnected.
+/// Whether this node has a replica of the partition that knows its leader. A replica without a leader may be
+/// disconnected, so it does not serve pulls.
 fn is_served(inner: &Inner, partition: PartitionId) -> bool {
     inner.meta.is_here(partition) && inner.meta.leader(partition).is_some()
 }

@@ -1,10 +1,11 @@
-//! The other nodes of this datacenter, from which this one requests bytes and the state of their volumes.
+//! The other nodes of this datacenter, called *siblings*. This node requests bytes and the state of their volumes from
+//! them.
 //!
 //! Each node follows all others in a long poll, so that any of them can report every volume to another datacenter. The
 //! last report of a silent node is kept, because a report can be outdated but never wrong.
 //!
 //! Invariants: the state of a volume comes from its primary; a node is queried only for what is on its own disks; the
-//! node that holds a volume is read from control and never guessed.
+//! node that holds a volume is read from the control group and never guessed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use crate::{PeerNode, ReplicationConfig, ReplicationError};
 pub struct NodeVolume {
     pub generation: FileGeneration,
     pub epoch: Epoch,
-    /// `None` from an older node.
+    /// `None` if the node runs an older release, which does not report the code.
     pub code: Option<ReplicaCode>,
     pub committed: u64,
     pub closed: Timestamp,
@@ -42,7 +43,8 @@ pub struct NodeVolume {
 }
 
 impl NodeVolume {
-    /// The state without the space figures: the part that other datacenters wait for.
+    /// The state with the space figures set to zero. Other datacenters need not be notified when only those figures
+    /// change.
     fn without_space(self) -> Self {
         Self { live_bytes: 0, occupied_bytes: 0, ..self }
     }
@@ -63,8 +65,8 @@ pub struct Sibling {
     /// Readings of the node's wall clock. A delayed response, such as one from a frozen process, makes the clock seem
     /// behind. So the greatest of several readings is used.
     clock: Mutex<ClockOffset>,
-    /// The last request got no response: reads try other nodes first. The next response that `follow` receives clears
-    /// it.
+    /// Set when a request gets no response. Reads then try other nodes first. `follow` clears the flag when it receives
+    /// the next response.
     failing: AtomicBool,
 }
 
@@ -154,7 +156,7 @@ impl Sibling {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Change {
     is_any: bool,
-    /// Bytes were committed on a node that was known before.
+    /// The node's committed bytes have changed since its previous report. Always false for its first report.
     has_grown: bool,
 }
 type ById = BTreeMap<NodeId, Arc<Sibling>>;
@@ -167,7 +169,7 @@ impl Siblings {
     /// Sets the other nodes. Returns those that are new.
     ///
     /// # Errors
-    /// An address or a name is not valid: nothing changes.
+    /// An address or a name is not valid. The set of nodes is then unchanged.
     pub fn set(
         &self,
         nodes: &[PeerNode],
@@ -211,7 +213,7 @@ impl Siblings {
         self.get(sibling.node).is_some_and(|known| Arc::ptr_eq(&known, sibling))
     }
 
-    /// The other holders of a replica of a volume of this datacenter, the primary first.
+    /// The siblings that have a replica of one of this datacenter's volumes. The primary comes first.
     pub fn holders(&self, volume: &VolumeRecord) -> Vec<Arc<Sibling>> {
         let replicas = [volume.primary].into_iter().chain(volume.secondaries.iter().copied());
         replicas.filter_map(|node| self.get(node)).collect()

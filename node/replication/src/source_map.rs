@@ -1,8 +1,8 @@
 //! The other datacenters that this node replicates with. Each is called a *source*. The set changes at run time, when a
 //! datacenter joins or is forgotten.
 //!
-//! Callers get the current sources. A source that was removed in the meantime stays usable for the calls that have
-//! begun; its tasks have ended.
+//! Callers get a snapshot of the sources. If a source is removed afterwards, its background tasks are stopped, but
+//! calls that have already begun can still use it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

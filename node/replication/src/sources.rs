@@ -1,7 +1,7 @@
 //! The other datacenters as this node sees them: links to their nodes, and the state of each as a source.
 //!
 //! A link's state is derived from each call, so that no stale "offline" remains after a peer has recovered. Nothing
-//! here is durable: cursors are stored in the partitions, mirrors in the volumes, reports in control.
+//! here is durable: cursors are stored in the partitions, mirrors in the volumes, and reports in the control group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -35,7 +35,7 @@ pub struct Link {
     pub bulk: Arc<BulkClient>,
     /// Separate connections for mirror fetches. These may wait at the remote node, and must not delay client reads.
     pub mirrors: Arc<BulkClient>,
-    /// The last call got no response: other nodes are preferred while there are any.
+    /// Set if the last call got no response. Nodes without this flag are tried first.
     failing: AtomicBool,
 }
 
@@ -59,7 +59,7 @@ impl Link {
 
 /// Another datacenter: the links to it, and its state.
 pub struct Source {
-    /// As configured at the start: its nodes may have changed since.
+    /// The datacenter as it was configured at the start. Its nodes may have changed since.
     pub peer: PeerDatacenter,
     nodes: RwLock<Arc<SourceNodes>>,
     dialing: Dialing,
@@ -72,19 +72,20 @@ pub struct Source {
     pub rate: LinkRate,
     /// The size of the ranges that mirrors request.
     pub range_size: Mutex<RangeSize>,
-    /// Limits the requests of mirrors that wait for bytes that are not written yet.
+    /// Limits the number of mirror requests that wait at the source for bytes that are not written yet.
     pub waits: Semaphore,
     /// Incremented when `facts` may have moved a watermark.
     moved: watch::Sender<u64>,
     /// Ends the pauses of mirrors in back-off.
     retry: Notify,
-    /// How long its last short response took; `u32::MAX` before the first.
+    /// The duration of the last successful status request to the source; `u32::MAX` before the first one.
     pub round_trip_ms: AtomicU32,
-    /// Whether its log and bytes come from another member, because it does not respond.
+    /// Decides whether the source's log and volumes are pulled directly, or through a relay because the source does not
+    /// respond.
     pub choice: Mutex<RelayChoice>,
-    /// The member that mirrors of its volumes are fetched from in the meantime.
+    /// The relay from which mirrors are fetched while the source does not respond.
     mirror_relay: RwLock<Option<Arc<MirrorRelay>>>,
-    /// Its volumes as it last listed them, for members that can't reach it.
+    /// The source's volumes as it last listed them. This node relays the list to members that can't reach the source.
     pub known_volumes: Mutex<KnownVolumes>,
 }
 
@@ -126,7 +127,7 @@ pub struct SourceFacts {
     pub streams: BTreeMap<PartitionId, StreamState>,
     /// The source's last sequence of each partition, as it reported it.
     pub heads: BTreeMap<PartitionId, u64>,
-    /// Whether the last call of either lane got a response.
+    /// For each lane, whether its last call got a response.
     pub metadata_lane: LaneState,
     pub blob_lane: LaneState,
     pub clock: ClockOffset,
@@ -192,11 +193,11 @@ impl SourceFacts {
     }
 }
 
-/// The source's wall clock relative to our monotonic clock. With that reference, a jump of our own wall clock shows at
-/// once, and is not hidden by earlier readings.
+/// The source's wall clock, measured against this node's monotonic clock. A jump of this node's wall clock therefore
+/// changes the offset at once, and earlier readings do not hide it.
 ///
-/// A response's transit makes the source look behind and never ahead, so the greatest reading of the last minute is the
-/// most accurate. On a slow link, smaller readings would hide lag.
+/// The transit time of a response makes the source's clock appear to be behind, never ahead. So the greatest reading of
+/// the last minute is the most accurate. On a slow link, smaller readings would hide lag.
 #[derive(Debug, Default)]
 pub struct ClockOffset {
     /// The time of each reading, and how far the source's wall clock was ahead of our monotonic one, in milliseconds.
@@ -208,7 +209,8 @@ const CLOCK_READING_AGE_MS_MAX: u64 = 60_000;
 const CLOCK_READINGS_MAX: usize = 64;
 
 impl ClockOffset {
-    /// `now_ms` is a reading of our monotonic clock, `source_unix_ms` one of the source's wall clock.
+    /// Records a reading. `now_ms` is the time of this node's monotonic clock, and `source_unix_ms` is the time of the
+    /// source's wall clock.
     pub fn read(&mut self, now_ms: u64, source_unix_ms: u64) {
         while self.readings.front().is_some_and(|(at, _)| !is_fresh(*at, now_ms))
             || self.readings.len() >= CLOCK_READINGS_MAX
@@ -282,10 +284,10 @@ impl Source {
         self.peer.id
     }
 
-    /// From now on the source has these nodes, and its partitions these replicas. Links to nodes that stay are kept.
+    /// Replaces the source's nodes and the replica sets of its partitions. Links to nodes that stay are kept.
     ///
     /// # Errors
-    /// An address or a name is not valid: nothing changes.
+    /// An address or a name is not valid. The nodes are then unchanged.
     pub fn set_nodes(&self, nodes: &[PeerNode], groups: Vec<Group>) -> Result<(), ReplicationError> {
         let known = self.nodes();
         let link = |node: &PeerNode| match known.links.iter().find(|link| link.peer == *node) {
@@ -338,7 +340,8 @@ impl Source {
         found.unwrap_or_else(|| self.link())
     }
 
-    /// The link to `node`, and after failures those to the others in turn: any of them may have a replica.
+    /// The link to `node` if `failures` is 0. Each failure selects the next of the other nodes, because any of them may
+    /// have a replica.
     pub fn link_of_or_another(&self, node: NodeId, failures: usize) -> Arc<Link> {
         let nodes = self.nodes();
         let others = nodes.links.iter().filter(|link| link.node != node).cloned();
@@ -371,7 +374,7 @@ impl Source {
         self.link().client()
     }
 
-    /// The node that a partition was pulled from does not serve it: the next pull goes to another one.
+    /// Records that a node refused a pull because it does not serve the partition. The next pull goes to another node.
     pub fn not_served(&self, partition: PartitionId) {
         if partition.is_catalog() {
             self.prefer_another();
@@ -413,7 +416,8 @@ impl Source {
         self.choice.lock().is_silent()
     }
 
-    /// From now on mirrors are fetched from this member; `None`: from the source itself. Fetches in back-off try again.
+    /// Sets the relay from which mirrors are fetched. With `None`, they are fetched from the source itself. If the
+    /// relay changes, fetches in back-off are retried at once.
     pub fn set_mirror_relay(&self, relay: Option<MirrorRelay>) {
         let before = std::mem::replace(&mut *self.mirror_relay.write(), relay.map(Arc::new));
         let through = |relay: &Option<Arc<MirrorRelay>>| relay.as_ref().map(|relay| relay.through.id());
@@ -457,8 +461,8 @@ mod tests {
 
     use super::*;
 
-    /// New bytes arrive at the end of a mirror that is damaged in the middle: W_data must not pass the gap
-    /// (closed-before-watermark).
+    /// New bytes arrive at the end of a mirror that is damaged in the middle. The data watermark must not advance until
+    /// the damage is repaired (closed-before-watermark).
     #[test]
     fn a_mirror_stays_incomplete_after_damage_despite_later_data() {
         let (volume, generation) = (VolumeId::from_raw(0x101).unwrap(), FileGeneration(1));
@@ -500,7 +504,8 @@ mod tests {
             facts.retrying.insert(volume, "its bytes are wrong".to_owned());
             facts
         };
-        // Sealed at the mirror's length: the range that it failed to fetch is not part of the volume.
+        // In the `sealed` case, the volume was sealed at the mirror's length. The range that could not be fetched is
+        // then not part of the volume.
         let (mut fetched, mut sealed, mut moved) = (failing(), failing(), failing());
         fetched.fetched(volume, generation, 400);
         sealed.nothing_fails(volume, generation);

@@ -1,7 +1,7 @@
 //! Computes the stable times, up to which every datacenter has every write. The node requests each other member's
 //! committed report, combines the reports (`StableView`), and commits the result in the partitions that it leads. The
-//! commit releases tombstones, and the data that rows keep to detect concurrent writes (reclaim-after-all-members,
-//! concurrency-without-clocks).
+//! commit allows a partition to remove its tombstones, and the data that rows keep to detect concurrent writes
+//! (reclaim-after-all-members, concurrency-without-clocks).
 //!
 //! The result is durable only in the partitions; the reports are requested again after a start. Invariants: an
 //! unreachable member counts with its last report, which is a lower bound; one that never reported counts as zero
@@ -30,19 +30,22 @@ use crate::report::recent_report;
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member may take to respond; the next round requests its report again.
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
-/// An older report is conservative, never wrong. So members that request a report within one round share it.
+/// The maximum age of a cached report. An older report can only understate progress, so the members that request a
+/// report within this time can share one.
 const REPORT_AGE_MS_MAX: u32 = 1000;
-/// The most commands to one partition in one round; the rest waits for the next round, so that writes are not delayed.
+/// The maximum number of commands for one partition in one round. The remaining work waits for the next round, so that
+/// writes are not delayed.
 const COMMANDS_IN_ROUND_MAX: u32 = 8;
 
-/// What every member has; timestamps are raw. Field names are part of the API.
+/// The stable times, up to which every member has every write, as raw timestamps. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StableStatus {
     pub stable_meta: u64,
     pub stable_data: u64,
-    /// Tombstones at or below it are deleted.
+    /// Tombstones at or below this timestamp are deleted.
     pub settled: u64,
-    /// The slowest link, as `from` and `to`: the reason why the oldest tombstone is kept.
+    /// The source and the destination of the slowest link. This link is the reason why the oldest tombstone is still
+    /// kept.
     pub held_by: Option<(String, String)>,
     /// Tombstones in the partitions of this node.
     pub tombstones: u64,
@@ -106,7 +109,8 @@ async fn follow_members(inner: &Inner) {
     let (members, forgotten): (Vec<_>, Vec<_>) = known.iter().partition(|row| row.state.takes_part());
     let mut stable = inner.stable.lock();
     stable.round(members.iter().map(|row| row.id), reports);
-    // This also removes a datacenter that an earlier round has added while its links were being removed.
+    // Remove the forgotten datacenters in every round. An earlier round may have added one again while its links were
+    // being removed.
     let others = forgotten.iter().filter(|row| row.id != inner.own());
     others.for_each(|row| stable.remove_member(row.id));
 }
@@ -160,12 +164,12 @@ impl Replication {
         self.inner.stable.lock().times().data
     }
 
-    /// The newest versions that may be written into a replication log: all datacenters must understand them.
+    /// The highest feature level that all datacenters understand. Entries of a replication log may use no newer format.
     pub fn log_feature_level(&self) -> FeatureLevel {
         log_feature_level(&self.inner)
     }
 
-    /// What every member has, as far as this node knows.
+    /// The stable times, as far as this node knows.
     pub fn stable(&self) -> StableStatus {
         let inner = &self.inner;
         let (times, held_by) = {

@@ -3,10 +3,10 @@
 //! is shown with its last report, marked stale. It is called slow if it still responds to other calls, and unreachable
 //! otherwise.
 //!
-//! `report` creates a datacenter's report, `exposure` computes what would be lost with one, and `health` chooses the
-//! headline. Invariants: a cell is the destination's own report, with its age; the source never assumes more than the
-//! destination has reported (status-from-destination). Lag is measured at the time of the request against the source's
-//! clock as this node knows it.
+//! `report` creates a datacenter's report, `exposure` computes what would be lost if a datacenter were destroyed, and
+//! `health` chooses the headline. Invariants: each cell of the lag table shows the destination's own report, and that
+//! report's age; the source never assumes more than the destination has reported (status-from-destination). Lag is
+//! measured at the time of the request against the source's clock as this node knows it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,11 +31,11 @@ use crate::sources::Source;
 
 /// How long the status screen waits for a datacenter's report before it shows the last one as stale.
 const SCREEN_WAIT: Duration = Duration::from_millis(1500);
-/// The deadline of the periodic background request for a report. It allows for a busy datacenter. A cut link fails
-/// sooner (`LinkTimings`).
+/// The deadline of the periodic background request for a report. It allows for a busy datacenter. On a broken link, the
+/// request fails sooner (`LinkTimings`).
 const REPORT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// `meridian replication status`; field names are an interface (docs/reference/metrics.md).
+/// The output of `meridian replication status`. Field names are part of the API (docs/reference/metrics.md).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ReplicationStatus {
     pub cluster: String,
@@ -49,7 +49,7 @@ pub struct ReplicationStatus {
     pub datacenters: Vec<DatacenterStatus>,
     pub lag: Vec<LagCell>,
     pub links: Vec<LinkStatus>,
-    /// What would be lost with each datacenter.
+    /// For each datacenter, what would be lost if it were destroyed now.
     pub exposure: Vec<Exposure>,
     /// The buckets with a loss budget.
     #[serde(default)]
@@ -70,11 +70,12 @@ pub struct DatacenterStatus {
     pub nodes_registered: u32,
     /// Its clock minus that of the responding datacenter, in milliseconds.
     pub clock_offset_ms: Option<i64>,
-    /// `ok`, `warn` above half of the tolerated clock offset, `clock` above the tolerated offset, `unknown` while it is
-    /// unreachable.
+    /// `clock` if the offset exceeds the tolerated clock offset, `warn` if it exceeds half of that, and otherwise `ok`.
+    /// `unknown` while the datacenter is unreachable.
     #[serde(default)]
     pub clock_state: LagState,
-    /// The replication log that it keeps: bytes, estimated from some of its entries, and the age of its oldest one.
+    /// The size of the replication log that the datacenter keeps, estimated from a sample of its entries. The next
+    /// field is the age of the oldest entry.
     pub log_bytes: u64,
     pub log_oldest_age_ms: Option<u64>,
     /// The configured size limit of the log, and the time until the log reaches it at its average rate.
@@ -91,7 +92,8 @@ pub struct DatacenterStatus {
     /// The datacenter lost all of its disks, and gets its data back from the others.
     #[serde(default)]
     pub rebuild: Option<RebuildProgress>,
-    /// The sequence of its catalog's own log, and the entries of all origins that its catalog has applied.
+    /// The last sequence in the datacenter's own log of the catalog. `catalog_position` is the number of entries that
+    /// its catalog has applied, from all datacenters.
     pub catalog_sequence: u64,
     pub catalog_position: u64,
     /// The newest changes that its catalog is missing, such as `bucket photos`, as far as the responding datacenter has
@@ -104,8 +106,8 @@ pub struct DatacenterStatus {
     /// Reads of its clients that were proxied to other nodes or datacenters in the last minute.
     pub proxied_ok_1m: u64,
     pub proxied_failed_1m: u64,
-    /// When everything there was last compared with other datacenters, in milliseconds since the Unix epoch, and the
-    /// differences that were not repaired.
+    /// When all of the datacenter's data was last compared with other datacenters, in milliseconds since the Unix
+    /// epoch. `differences` counts the differences that were not repaired.
     #[serde(default)]
     pub compared_ms: Option<u64>,
     #[serde(default)]
@@ -128,10 +130,10 @@ pub struct LagCell {
     pub from: String,
     pub to: String,
     pub state: LagState,
-    /// W_meta as a raw timestamp, and its age.
+    /// The metadata watermark (W_meta) as a raw timestamp, and its age.
     pub meta: u64,
     pub visible_ms: Option<u64>,
-    /// W_data as a raw timestamp, and its age.
+    /// The data watermark (W_data) as a raw timestamp, and its age.
     pub data: u64,
     pub durable_ms: Option<u64>,
     /// The age of the destination's report.
@@ -152,7 +154,8 @@ pub struct LinkStatus {
     pub slowest_partition: String,
     pub pending_entries: u64,
     pub pending_bytes: u64,
-    /// Entries added at the source and applied at the destination, and bytes made durable there, per second.
+    /// Rates per second. `in_per_s` counts the entries added at the source, and `out_per_s` the entries applied at the
+    /// destination. `bytes_per_s` counts the bytes that became durable at the destination.
     pub in_per_s: f64,
     pub out_per_s: f64,
     pub bytes_per_s: f64,
@@ -173,25 +176,25 @@ pub struct LinkStatus {
     pub through: Option<String>,
 }
 
-/// What would be lost with a datacenter now; upper bounds.
+/// What would be lost if a datacenter were destroyed now. The figures are upper bounds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Exposure {
     pub datacenter: String,
     /// Its acknowledged writes that no other datacenter has completely.
     pub writes_without_copy: u64,
     pub missing: Vec<MissingBytes>,
-    /// Bytes that no other datacenter has to mirror, by their replica code.
+    /// Bytes whose replica code requires no copy in another datacenter.
     pub unmirrored_bytes: u64,
-    /// Writes and bytes of datacenters that lost their disks, of which this one has the only copy until those
-    /// datacenters are rebuilt.
+    /// Writes and bytes that belong to datacenters that lost their disks. This datacenter has the only copy of them
+    /// until those datacenters are rebuilt.
     #[serde(default)]
     pub returning_writes: u64,
     #[serde(default)]
     pub returning_bytes: u64,
-    /// Datacenters that do not respond: what they had by their last reports counts as a copy.
+    /// The unreachable datacenters. The figures assume that they still have the copies that they last reported.
     #[serde(default)]
     pub assumed_copies: Vec<String>,
-    /// Its report is not current: what it has acknowledged since is not counted.
+    /// The datacenter's report is outdated. Writes that it has acknowledged since that report are not counted.
     pub stale: bool,
 }
 
@@ -212,7 +215,8 @@ enum Reachability {
 }
 
 impl Reachability {
-    /// `responds`: the datacenter responds to the blob lane's long poll, which reveals a cut link within seconds.
+    /// `has_response` is true if the report arrived in time. `responds` is true if the datacenter responds to the blob
+    /// lane's long poll, which detects a broken link within seconds.
     fn of(has_response: bool, responds: bool) -> Self {
         match (has_response, responds) {
             (true, _) => Reachability::InTime,
@@ -236,7 +240,8 @@ async fn request_report(inner: &Inner, source: &Source, deadline: Duration) -> b
     })
 }
 
-/// Keeps the reports of another datacenter, so that its last state is known when it is slow or fails.
+/// Periodically requests and caches the report of another datacenter, so that its last state is known when it is slow
+/// or fails.
 pub(crate) async fn follow_reports(inner: Arc<Inner>, source: Arc<Source>) {
     loop {
         request_report(&inner, &source, REPORT_DEADLINE).await;
@@ -244,7 +249,7 @@ pub(crate) async fn follow_reports(inner: Arc<Inner>, source: Arc<Source>) {
     }
 }
 
-/// How long it takes a log of `bytes`, written within `age_ms`, to reach `retain_bytes`.
+/// Estimates the time until a log grows to `retain_bytes`, given that its current `bytes` were written within `age_ms`.
 fn lasts_ms(bytes: u64, age_ms: u64, retain_bytes: u64) -> Option<u64> {
     let missing = u128::from(retain_bytes.saturating_sub(bytes));
     let lasts = (missing * u128::from(age_ms)).checked_div(u128::from(bytes))?;
@@ -278,7 +283,8 @@ impl Replication {
         self.screen(&reports)
     }
 
-    /// The names of the datacenters none of whose nodes responds to this one. It sends no request.
+    /// The names of the datacenters in which no node responds to this node. It uses the known state, and sends no
+    /// request.
     pub fn unreachable_datacenters(&self) -> Vec<String> {
         let sources = self.inner.sources.all();
         sources.iter().filter(|source| source.is_silent()).map(|source| source.peer.name.to_string()).collect()
@@ -468,7 +474,8 @@ impl Replication {
         (cell, link)
     }
 
-    /// None for a datacenter that never reported to this node, and when there is no other one.
+    /// Computes what would be lost if datacenter `id` were destroyed. `None` if it has never reported to this node, or
+    /// if it is the only datacenter.
     fn exposure(&self, id: DatacenterId, reports: &BTreeMap<DatacenterId, Reported>) -> Option<Exposure> {
         let own = reports.get(&id).filter(|own| own.reply.datacenter != 0)?;
         let others: BTreeMap<DatacenterId, &StatusReply> =

@@ -2,10 +2,11 @@
 //! row will ever refer to, because the client or a node failed before the object was committed. Also deletes expired
 //! blobs.
 //!
-//! The leader of each partition raises its *horizon*: from then on `apply` refuses new references to needles stamped at
-//! or below it. Each node then searches the volumes that it leads. A needle that is older than the horizons of all
-//! partitions and is unreferenced will never be referenced (horizon-before-sweep). Blobs have no row; they are
-//! recognised by the header at the start of their needle.
+//! The leader of each partition periodically raises the partition's *horizon*, a timestamp. The partition refuses new
+//! references to needles that are stamped at or below its horizon. Each node then searches the volumes of which it is
+//! the primary. A needle that is older than the horizons of all partitions and is unreferenced will never be referenced
+//! (horizon-before-sweep). Blobs are never referenced by a row, so they must not be mistaken for failed writes. They
+//! are recognised by the header at the start of their needle.
 //!
 //! No index leads from a needle to its row, so a search reads the object rows of all partitions. It covers only volumes
 //! that may contain such needles (`Replicas::with_unknown_writes`): if no write fails, there is only one search after
@@ -46,7 +47,7 @@ const EXPIRED_MS_MIN: u64 = 10_000;
 /// How far a volume was searched.
 #[derive(Debug, Clone, Copy)]
 struct Searched {
-    /// Everything before this offset is in use, a blob, or deleted.
+    /// Every needle before this offset is referenced by a row, is a blob, or is deleted.
     through: u64,
     /// When the first of these blobs expires.
     expires_unix_ms: u64,
@@ -62,10 +63,11 @@ struct Search {
     searched: BTreeMap<VolumeId, Searched>,
     /// For each volume that may have unused needles, the offset up to which it must be searched.
     unsearched: BTreeMap<VolumeId, u64>,
-    /// The volumes that had unknown writes in the last round. Such a write may have appended its bytes after that
-    /// round.
+    /// The volumes that, in the last round, had writes with an unknown outcome. They are noted once more in the next
+    /// round, because such a write may have appended its bytes in between.
     noted_before: Vec<VolumeId>,
-    /// When the rows were last read. Needles written before that are below the horizon at the next read.
+    /// When the last scan of the rows began. The next scan is delayed until the needles written before this time are
+    /// below the horizon.
     rows_read_at: Instant,
 }
 
@@ -190,9 +192,10 @@ impl Search {
             (greatest, closed) = (greatest.max(of_partition), closed.min(closed_at));
             (horizon, used) = (horizon.min(of_partition), found);
         }
-        // Give up if any horizon has passed the oldest view. An object that was renamed during the scan may be missing
-        // from the view of its new partition. Its old partition keeps a mark with its needles, but only until the
-        // horizon passes the rename (one-owner-after-a-move).
+        // Abort if any horizon is later than the closed timestamp of the oldest view, because the scan may then have
+        // missed needles that are in use. An object that was renamed during the scan may be missing from the view of
+        // its new partition. Its old partition keeps a mark with its needles, but only until the horizon passes the
+        // rename (one-owner-after-a-move).
         if greatest > closed {
             return Err("the rows were read for longer than a write may take".to_owned());
         }
@@ -256,7 +259,8 @@ impl Search {
     }
 }
 
-/// Adds the needles of `used`'s volumes that a partition refers to; returns its horizon and its closed timestamp too.
+/// Adds to `used` the needles that a partition refers to, but only for the volumes that are already in `used`. Returns
+/// the partition's horizon, its closed timestamp, and the extended `used`.
 fn used_in(partition: PartitionId, view: &ReadView, mut used: Used) -> Result<(Timestamp, Timestamp, Used), String> {
     let horizon = queries::horizon(view).map_err(in_words)?;
     if horizon == Timestamp::ZERO {

@@ -134,7 +134,7 @@ pub(crate) struct Shared {
     /// Volumes whose data file was deleted and is not restored yet. An open volume must be sealed before its file can
     /// be restored.
     pub deleted_files: BTreeSet<VolumeId>,
-    /// The objects of damaged needles, by bucket and key, and None for those that were not found.
+    /// For each damaged needle, the bucket and the key of its object, or `None` if the object was not found.
     pub objects: BTreeMap<(VolumeId, NeedleKey), Option<(String, String)>>,
 }
 
@@ -161,7 +161,7 @@ impl Inner {
         lengths.map(|(volume, length)| FileToVerify { volume, length }).collect()
     }
 
-    /// Volumes that the registry has on this node, and that have no complete file here.
+    /// The volumes that the registry assigns to this node, but that have no complete file here.
     fn missing_volumes(&self) -> Vec<u32> {
         let node = self.config.local.node;
         let registry = self.control.registry();
@@ -260,7 +260,7 @@ impl Replication {
         self.request_verification(None).await
     }
 
-    /// Starts to read the volumes of this datacenter's nodes now.
+    /// Starts a verification on all nodes of this datacenter now.
     ///
     /// # Errors
     /// `NoSuchVolume` when no node here has a copy of the volume.

@@ -1,11 +1,12 @@
-//! Reads the volumes on this node again, within `timing.verify_days`, and repairs what is damaged.
+//! Verifies the volumes on this node in the background, and repairs what is damaged. One round reads all volumes within
+//! `timing.verify_days`.
 //!
 //! `VerifyRound` selects what is read next; `VolumeCheck` reads it. Damage is repaired at once. A replica is repaired
-//! from other replicas or from mirrors, and a mirror from its source or from other mirrors. Damage that no copy can
-//! repair is listed with its object, and retried.
+//! from other replicas or from mirrors. A mirror is repaired from its source or from other mirrors. If no copy can
+//! repair the damage, it is listed with the affected object, and the repair is retried later.
 //!
 //! Invariants: the worker sleeps for `REST_FACTOR` times as long as each read took, so that clients have priority on a
-//! busy disk; its position is stored, so that a restart continues.
+//! busy disk; its position is stored, so that the round continues after a restart.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,7 +25,7 @@ use crate::driver::{Inner, Replication};
 use crate::mirror_repair::repair_mirror;
 use crate::verification::{VerificationRun, fid_prefix};
 
-/// The longest time between two checks for due work and for damage that reads have found.
+/// The longest time that the worker sleeps before it checks whether a step is due or a read has found damage.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Bytes that are read in one step.
 const STEP_SIZE: u64 = 4 << 20;
@@ -33,7 +34,7 @@ const REST_FACTOR: u32 = 4;
 const REST_FACTOR_REQUESTED: u32 = 1;
 /// The position is stored this often. What was read since then is read again after a restart.
 const STORE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long damage that no copy could repair waits before a retry.
+/// The time until a repair is retried, if no copy could repair the damage.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of damaged ranges of a volume that are logged one by one.
 const RANGES_LOGGED_MAX: usize = 100;
@@ -49,7 +50,8 @@ pub struct VerifyConfig {
     pub period: Duration,
 }
 
-/// What is stored: when the round began, the volume and the offset, and the start and end of the previous round.
+/// The stored form of a round: its start time, its position (volume and offset), and the start and end times of the
+/// previous round.
 type StoredRound = (u64, Option<(u32, u64)>, Option<(u64, u64)>);
 
 fn encode_round(round: &VerifyRound) -> Vec<u8> {
@@ -165,8 +167,8 @@ impl Worker {
         }
     }
 
-    /// Reads the next bytes of a volume. Returns the offset up to which it is verified, `u64::MAX` at its end, and how
-    /// many damaged ranges and files were found.
+    /// Reads the next bytes of a volume. Returns the offset up to which the volume is verified, and the number of
+    /// damaged ranges and files that were found. The offset is `u64::MAX` if nothing more is to be read in this volume.
     async fn step(&mut self, volume: VolumeId, offset: u64) -> (u64, u64) {
         match self.try_step(volume, offset).await {
             Ok(done) => done,
@@ -206,7 +208,8 @@ impl Worker {
         Ok((reached, damaged + restored))
     }
 
-    /// Restores the deleted file of a volume. Returns where its verification continues.
+    /// Restores the deleted file of a volume. Returns the offset at which verification continues: 0 if the file was
+    /// restored, or `u64::MAX` to skip the volume.
     async fn restore_file(&mut self, volume: VolumeId) -> u64 {
         self.check = None;
         let restored = self.inner.volumes.restore_file(volume).await;
@@ -295,13 +298,13 @@ impl Worker {
         }
     }
 
-    /// The next requested verification. The inner value is its volume, or `None` for all volumes.
+    /// Returns the next requested verification, if there is one. `Some(None)` is a request to verify all volumes.
     fn requested(&self) -> Option<Option<u32>> {
         let shared = self.inner.verification.shared.lock();
         shared.runs.iter().find(|(_, run)| !run.ended).map(|(_, run)| run.volume)
     }
 
-    /// Verifies what was requested, at once.
+    /// Runs a requested verification immediately. `wanted` is the volume to verify, or `None` for all volumes.
     async fn run(&mut self, wanted: Option<u32>) {
         let began_ms = self.now_ms();
         let mut files = self.inner.files_to_verify();

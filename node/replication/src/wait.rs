@@ -1,10 +1,12 @@
 //! `replication wait`: blocks until other datacenters have the metadata, bytes and catalog changes of every write
 //! acknowledged so far.
 //!
-//! An *origin* is a datacenter whose writes are awaited. Each origin determines its own "now". To do so it closes its
-//! partitions, its volumes and its registry at a fresh stamp, so that the result covers everything that it had
-//! acknowledged before. A session's token contains the timestamps itself, and needs no request. An origin always has
-//! its own writes. A member that does not respond for `SILENCE_MAX` fails the call, unless `from` leaves it out.
+//! An *origin* is a datacenter whose writes are awaited. Each origin determines its own "now". It takes a new timestamp
+//! and closes its partitions, its volumes and its volume registry at that timestamp, which means that every later write
+//! gets a greater one. The timestamp therefore covers every write that the origin has acknowledged so far. A wait for a
+//! session's token skips this step, because the token already contains a timestamp for each origin. An origin always
+//! has its own writes. The wait fails if an origin or a destination does not respond for `SILENCE_MAX`. Use `from` to
+//! exclude an unreachable origin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,10 +24,11 @@ use crate::driver::Replication;
 use crate::error::reason_of;
 use crate::service::await_watermark;
 
-/// The longest single call; a longer wait repeats it.
+/// The longest wait within one request to a destination. A longer wait sends several requests.
 const AWAIT_CALL_MAX: Duration = Duration::from_secs(20);
 
-/// How long after its timeout a datacenter may take to report what delays it; after that it is reported as silent.
+/// Extra time after the timeout of a request, in which the destination can still report why it is behind. If no
+/// response arrives by then, the destination is reported as not responding.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
 /// How long requests to a datacenter may fail before a wait is abandoned. This is longer than an election or the
@@ -74,8 +77,8 @@ pub struct WaitFailure {
 
 impl Replication {
     /// # Errors
-    /// An unknown name, or an origin that can't be reached to determine its "now". A timeout is a report with `met`
-    /// false.
+    /// Fails if a datacenter name is unknown, if the token is invalid, or if an origin can't be reached to determine
+    /// its "now". A timeout is not an error: it returns a report in which `met` is false.
     pub async fn wait(&self, request: &WaitRequest) -> Result<WaitReport, ReplicationError> {
         let started = Instant::now();
         let destinations = self.resolve(&request.destinations)?;
@@ -107,7 +110,7 @@ impl Replication {
         })
     }
 
-    /// Decodes a session's token: what it has seen of each datacenter.
+    /// Decodes a session's token. Returns, for each datacenter, the latest timestamp that the session has seen.
     fn token(&self, text: &str) -> Result<BTreeMap<DatacenterId, Timestamp>, ReplicationError> {
         let bad = |reason| ReplicationError::BadUntil { text: text.to_owned(), reason };
         let seen = CausalToken::from_text(text).map_err(|error| bad(error.to_string()))?;
@@ -177,8 +180,9 @@ impl Replication {
         })
     }
 
-    /// Waits until the destination has what the origin wrote up to `point`. Returns None when it does, and a reason at
-    /// `until` or once all requests have failed for `silence_max`.
+    /// Waits until the destination has what the origin wrote up to `point`. Returns `None` on success. Returns a
+    /// failure if the deadline `until` passes, or if requests to the destination have failed continuously for
+    /// `silence_max`.
     pub(crate) async fn wait_for(
         &self,
         (origin, from): (DatacenterId, &str),

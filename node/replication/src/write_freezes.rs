@@ -9,7 +9,7 @@ use meridian_types::{Stamp, Timestamp};
 use meridian_wire::replication::{self, WriteFreezeEnd, WriteFreezeOutcomeReply};
 use meridian_wire::{FieldError, fields};
 
-/// The home that a step sets.
+/// Returns the bucket home that `step` sets, in wire format. Only `Settle` sets a home.
 pub fn step_home(step: WriteFreezeStep) -> Option<replication::BucketHome> {
     match step {
         WriteFreezeStep::Settle(home) => Some(home_to_wire(home)),
@@ -25,7 +25,7 @@ fn home_to_wire(home: BucketHome) -> replication::BucketHome {
     }
 }
 
-/// A bucket's home as a catalog reports it.
+/// Converts a bucket's home from its wire format. Datacenter 0 means that the bucket has no home.
 pub fn home_from_wire(home: &replication::BucketHome) -> Result<BucketHome, FieldError> {
     let changed = Stamp::new(Timestamp::from_raw(home.timestamp), fields::datacenter("home", home.stamped_by)?);
     let datacenter = match home.datacenter {

@@ -1,10 +1,10 @@
-//! Delays the response to a write that another datacenter has handled, until this datacenter has applied the write, so
-//! that the client reads its own writes here (read-your-write-anywhere).
+//! Delays the response to a write that was forwarded to another datacenter until this datacenter has applied the write
+//! too. The client can then read its own write here (read-your-write-anywhere).
 //!
-//! Invariants: A write counts as applied once this node's replica of its partition has applied it. Without a local
-//! replica, the leader's replica decides. Later reads in this datacenter then see the write (promise 2). No response
-//! waits longer than `session_wait`, or for a stream that is stopped. In both cases the write still succeeds, and its
-//! causal token lets later requests wait for it.
+//! Invariants: A write counts as applied once this node's replica of its partition has applied it. If this node has no
+//! replica of the partition, the leader's replica is checked instead. Later reads in this datacenter then see the write
+//! (promise 2 in docs/rules.md). The wait ends early if `session_wait` has passed or if the partition's replication
+//! stream has stopped. In both cases the write still succeeds, and its causal token lets later requests wait for it.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use crate::driver::{Inner, Replication};
 use crate::service::await_watermark;
 use crate::sources::Source;
 
-/// The pauses between two reads of a partition without a replica on this node.
+/// A partition without a replica on this node is polled. The pause between polls doubles from `PAUSE_MIN` to
+/// `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How often a wait checks whether the stream has stopped. A stopped stream applies nothing, so it never wakes the
@@ -28,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Replication {
-    /// Waits until this datacenter has applied what `origin` has written at these places.
+    /// Waits until this datacenter has applied the log entries of `origin` that `written` names.
     pub async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces) {
         let inner = &*self.inner;
         let wait = inner.config.limits.session_wait;
@@ -58,7 +59,7 @@ impl Replication {
 }
 
 /// Returns true once a partition has applied everything of `origin` up to `stamp`, and false if the partition's stream
-/// is held or `origin` is no longer a member.
+/// has stopped or `origin` is no longer a member.
 async fn is_applied(inner: &Inner, origin: DatacenterId, partition: PartitionId, stamp: Timestamp) -> bool {
     let mut advanced = inner.meta.advanced();
     let mut pause = PAUSE_MIN;
@@ -84,8 +85,9 @@ async fn is_applied(inner: &Inner, origin: DatacenterId, partition: PartitionId,
     }
 }
 
-/// Whether a partition has applied an origin's log up to `stamp`: an entry with this stamp or a later one, or the
-/// origin's promise that there is none (stamps-only-rise).
+/// Whether a partition has applied an origin's log up to `stamp`. This is the case if it has applied an entry with this
+/// stamp or a later one. It is also the case if the origin has promised that no further entry has a stamp at or below
+/// `stamp` (stamps-only-rise).
 fn has_reached(view: &dyn KvRead, origin: DatacenterId, stamp: Timestamp) -> Result<bool, IndexError> {
     let cursor = queries::cursor(view, origin)?;
     if cursor.applied_through >= stamp {
@@ -95,7 +97,8 @@ fn has_reached(view: &dyn KvRead, origin: DatacenterId, stamp: Timestamp) -> Res
     Ok(last.is_some_and(|last| last.timestamp >= stamp))
 }
 
-/// Whether the stream of a partition is held: an operator or a full copy has to continue it.
+/// Whether the stream of a partition has stopped at an entry that can't be applied (state `Held`). It resumes only
+/// after an operator intervenes or the metadata is copied in full.
 fn is_stopped(source: &Source, partition: PartitionId) -> bool {
     matches!(source.facts.lock().streams.get(&partition), Some(StreamState::Held { .. }))
 }

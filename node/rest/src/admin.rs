@@ -1,4 +1,4 @@
-//! The admin interface: authentication of its requests, and its responses as JSON.
+//! The admin interface. This module authenticates admin requests and handles many of them. Responses are JSON.
 //!
 //! Invariants: every admin request carries a SigV4 signature (service `meridian`) of an access key with the admin
 //! policy; an error response does not reveal which access keys exist, nor which check failed.
@@ -51,7 +51,7 @@ pub struct Readiness {
     pub missing: Vec<String>,
 }
 
-/// What the binary reports about its node.
+/// The state and the operations of a node that the `meridian` binary provides to this gateway.
 #[async_trait]
 pub trait NodeView: Send + Sync + 'static {
     fn readiness(&self) -> Readiness;
@@ -61,7 +61,7 @@ pub trait NodeView: Send + Sync + 'static {
     async fn status(&self) -> Value;
     /// The versions of the cluster's secrets, and which nodes have them.
     async fn secrets(&self) -> SecretsListing;
-    /// Performs one step of a rotation. The report is sealed under the secret key of the administrator who sent the
+    /// Performs one step of a rotation. The report is encrypted with the secret key of the administrator who sent the
     /// request.
     ///
     /// # Errors
@@ -142,7 +142,7 @@ pub(crate) async fn nodes(State(state): State<AdminState>) -> Response {
     Json(state.replication.nodes()).into_response()
 }
 
-/// Whether a node accepts new volumes.
+/// A request to start or stop draining a node. A draining node accepts no new volumes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
@@ -170,17 +170,17 @@ pub enum Removal {
     /// The node is permanently lost.
     #[default]
     Lost,
-    /// Its data moves to other nodes first.
+    /// The node's data is moved to other nodes before the node is removed.
     Leave,
     /// Cancels the removal of a node that is leaving.
     Cancel,
 }
 
-/// A node that is to be removed.
+/// A request to remove a node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveRequest {
-    /// Its name or its number.
+    /// The node's name or its number.
     pub node: String,
     #[serde(default)]
     pub removal: Removal,
@@ -228,7 +228,7 @@ pub(crate) async fn repair(State(state): State<AdminState>) -> Response {
     Json(state.replication.repair().await).into_response()
 }
 
-/// Pauses or resumes repair. Paused repair starts no further copies.
+/// Pauses or resumes repair. While repair is paused, it does not begin to copy any further volumes.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RepairRequest {

@@ -10,8 +10,8 @@
 //! GET HEAD POST PUT DELETE   /3,01637037d6  /3,01637037d6_1  /3,01637037d6.jpg  /3/01637037d6  /3/01637037d6/name.jpg
 //! ```
 //!
-//! Every response except a blob is JSON, indented with `?pretty=y`. A read needs only the fid, because its cookie is
-//! secret. `authority` describes what a write needs.
+//! Every response except a blob is JSON, indented with `?pretty=y`. A read needs no credentials, because the random
+//! cookie makes the fid impossible to guess. The module `authority` describes the credentials that a write needs.
 
 mod address;
 mod assign;
@@ -49,7 +49,8 @@ pub(crate) struct BlobState {
     pub(crate) keys: Arc<dyn AdminKeys>,
     pub(crate) verifier: Arc<Verifier>,
     pub(crate) auth: BlobAuth,
-    /// `http` or `https`, for this port and for those of the other nodes, which are configured alike.
+    /// The URL scheme of this port: `http` or `https`. Redirects to other nodes use it too, because all nodes are
+    /// configured alike.
     pub(crate) scheme: &'static str,
     pictures: picture::Pictures,
 }

@@ -4,7 +4,7 @@
 //! GET POST  /admin/v1/buckets                 list; create {"name", "owner", "replication", "home"}
 //! GET PUT   /admin/v1/buckets/{bucket}        {"replication": "110"} or null for the cluster's default
 //! PUT       /admin/v1/buckets/{bucket}/home   {"home": "dc-b"}, or "none": every datacenter accepts writes
-//! PUT       /admin/v1/buckets/{bucket}/quota  {"bytes": 1073741824, "objects": null}; null: any number
+//! PUT       /admin/v1/buckets/{bucket}/quota  {"bytes": 1073741824, "objects": null}; null: no limit
 //! PUT       /admin/v1/buckets/{bucket}/max-loss   {"max_loss_ms": 30000, "when_unreachable": "refuse"}; null: none
 //! ```
 
@@ -38,14 +38,14 @@ pub struct BucketInfo {
     pub replication: Option<String>,
     /// The only datacenter that accepts writes to the bucket; `None`: all accept them.
     pub home: Option<String>,
-    /// The configurations that are set, such as `policy`.
+    /// The names of the bucket configurations that are set, such as `policy`.
     pub configurations: Vec<String>,
-    /// `None` if it can't be read now.
+    /// `None` if the usage can't be read now.
     #[serde(default)]
     pub usage: Option<UsageInfo>,
     #[serde(default)]
     pub quota: QuotaInfo,
-    /// `None`: writes never wait for other datacenters.
+    /// The bucket's loss budget. If it is `None`, no budget makes writes wait for other datacenters.
     #[serde(default)]
     pub max_loss: Option<LossBudgetInfo>,
 }
@@ -66,7 +66,7 @@ pub struct LossBudgetInfo {
 #[serde(deny_unknown_fields, default)]
 pub struct BucketRequest {
     pub name: String,
-    /// The name of a user; `None`: the administrator.
+    /// The name of the user who will own the bucket. The default is the administrator.
     pub owner: Option<String>,
     pub replication: Option<String>,
     /// The name of a datacenter, or `none`.

@@ -1,5 +1,6 @@
-//! The access key of a request to the REST port. It is known once the signature is verified; the request then counts
-//! towards the limit of that key. It is stored in the request's extensions, and written to the access log.
+//! Tracks which access key signed a request to the REST port. The access key is known once the signature is verified.
+//! The request then takes one slot of that access key's limit on concurrent requests. The access key is stored in the
+//! request's extensions, and written to the access log.
 //!
 //! Invariant: a request acquires one slot after its signature was verified, and releases it when the response body
 //! ends.
@@ -27,7 +28,7 @@ struct Known {
     place: OnceLock<Arc<KeyPermit>>,
 }
 
-/// Too many requests are running, of this access key or in total.
+/// Too many requests are running, either for this access key or in total.
 #[derive(Debug, thiserror::Error)]
 #[error("too many requests are running, of this access key or of all; slow down and retry")]
 pub(crate) struct TooMany;

@@ -51,7 +51,8 @@ fn etag_match<'a>(values: impl Iterator<Item = &'a str>) -> Option<EtagMatch> {
         if etag == "*" {
             return Some(EtagMatch::Any);
         }
-        // Meridian sends only strong tags. A proxy may have marked one as weak, so the mark is ignored.
+        // Meridian sends only strong ETags, but a proxy may have marked one as weak. The prefix `W/` is therefore
+        // ignored.
         let etag = etag.strip_prefix("W/").unwrap_or(etag);
         etags.push(etag.trim_matches('"').to_owned());
     }

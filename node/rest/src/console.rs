@@ -1,15 +1,15 @@
 //! The web console at `/ui`: static files in the binary, and an S3 endpoint for the console's own requests.
 //!
 //! ```text
-//! GET  /ui, /ui/FILE       the pages                                                    open: they contain no data
+//! GET  /ui, /ui/FILE       the pages                                                    unsigned: they hold no data
 //! .../ui/s3/BUCKET/KEY     the S3 gateway, as on the S3 port. The signature covers `/BUCKET/KEY`
 //! ```
 //!
 //! The console signs its requests in the browser, so the server keeps no session that a foreign page could abuse.
 //! S3 is served below `/ui/s3`, because a browser lets a page read only responses of its own origin (ADR 0189).
 //!
-//! Invariants: the pages load nothing from elsewhere; a stored document never runs as a page of the console's origin
-//! (`isolate`).
+//! Invariants: the pages load nothing from elsewhere; an object that a client has stored, such as an HTML file, never
+//! runs scripts in the console's origin (`isolate`).
 
 use std::sync::Arc;
 
@@ -28,19 +28,21 @@ use crate::admin::refuse;
 /// The body of a response of the S3 gateway.
 pub type S3Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Responds to an S3 request of a client of the REST port; `None` while the node starts.
+/// Passes an S3 request that arrived on the REST port to the S3 gateway. Returns `None` while the node starts.
 pub type S3Handler =
     Arc<dyn Fn(Request<RequestBody>, Peer) -> BoxFuture<'static, Option<http::Response<S3Body>>> + Send + Sync>;
 
 /// The S3 gateway is served below this path.
 const S3_PREFIX: &str = "/ui/s3";
 
-/// What the pages may load and do: nothing from other origins, no inline scripts, no markup from text, no frames.
+/// The Content Security Policy of the console's pages. They may not load anything from other origins, run inline
+/// scripts, build markup from strings, or be shown in a frame.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: blob:; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// Documents that clients have stored may run scripts, but with an origin of their own.
+/// The Content Security Policy of objects that clients have stored. They may run scripts, but only in a sandbox with
+/// its own origin.
 const DOCUMENT_POLICY: &str = "sandbox allow-downloads allow-forms allow-modals allow-popups allow-scripts";
 
 /// Media types that run no scripts in a browser.
@@ -116,7 +118,7 @@ pub(crate) async fn respond_to_s3(s3: &S3Handler, request: Request<RequestBody>,
     }
 }
 
-/// The URI for the S3 gateway, if the request is for S3: the request's URI without the path prefix.
+/// Removes `S3_PREFIX` from a URI, which gives the URI for the S3 gateway. Returns `None` if the prefix is missing.
 pub(crate) fn uri_for_s3(uri: &Uri) -> Option<Uri> {
     let rest = uri.path_and_query()?.as_str().strip_prefix(S3_PREFIX).filter(|rest| rest.starts_with('/'))?;
     let mut parts = uri.clone().into_parts();
@@ -124,8 +126,8 @@ pub(crate) fn uri_for_s3(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Gives a stored document that can run scripts an origin of its own. Otherwise it could use the keys that a console in
-/// the same browser has in memory.
+/// Puts a response into a sandbox with its own origin if its media type can run scripts. Otherwise a stored object,
+/// such as an HTML file, could use the credentials that a console in the same browser has in memory.
 pub(crate) fn isolate(response: &mut Response) {
     let media_type = response.headers().get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     let is_passive = PASSIVE_TYPES.iter().any(|passive| {

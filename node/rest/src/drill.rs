@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! POST /admin/v1/drill/links       {"for_ms": 15000}: closes the links to other datacenters; 0 opens them
-//! GET  /admin/v1/drill/position?of=dc-a    what this datacenter has of the writes of another one, or of its own
-//! POST /admin/v1/drill/writes      {"after": [[0, 0, 17]], "through": T}: the writes of this datacenter
+//! GET  /admin/v1/drill/position?of=dc-a    how far this datacenter has received the writes of dc-a (or its own)
+//! POST /admin/v1/drill/writes      {"after": [[0, 0, 17]], "through": T}: lists this datacenter's writes in that range
 //! ```
 
 use axum::body::Bytes;

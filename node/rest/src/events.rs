@@ -1,7 +1,7 @@
 //! Event rules of buckets, for the commands `meridian bucket events`.
 //!
 //! ```text
-//! GET    /admin/v1/events                        all rules, with what this datacenter has not delivered
+//! GET    /admin/v1/events                        all rules, with this datacenter's undelivered events
 //! GET    /admin/v1/buckets/{bucket}/events       the rules of a bucket
 //! POST   /admin/v1/buckets/{bucket}/events       {"id": "a", "webhook": "orders", "events": ["s3:ObjectCreated:*"]}
 //! DELETE /admin/v1/buckets/{bucket}/events/{id}

@@ -9,11 +9,13 @@
 //! DELETE           /buckets/B/PATH                 ?recursive=true; ?tagging
 //! ```
 //!
-//! The path below `/buckets/B/` is the object key. A directory is a common prefix that ends with a slash. It exists as
-//! long as a key begins with it; a PUT of the directory creates an empty object with the prefix as its key. Every
-//! request must be signed (service `meridian`) by a key with the admin policy.
+//! The path below `/buckets/B/` is the object key. A directory is a common prefix that ends with a slash. A directory
+//! exists as long as some object key begins with its prefix. A PUT of a directory creates a marker object: an empty
+//! object with the prefix as its key. Every request must be signed (service `meridian`) by an access key with the admin
+//! policy.
 //!
-//! Invariants: a request without a valid signature has no effect; a body is committed only if it has the signed hash.
+//! Invariants: a request without a valid signature has no effect; a body is committed only if it matches the hash that
+//! the signature covers.
 
 mod listing;
 mod moving;

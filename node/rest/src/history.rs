@@ -32,7 +32,7 @@ struct Series {
 }
 
 /// The state of a link at one time: Unix time in milliseconds, how far the destination was behind (`None`: unknown),
-/// and the bytes that it was missing. As an array in JSON.
+/// and the number of bytes that the destination was missing. A point is serialized as a JSON array.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 struct Point(u64, Option<u64>, u64);
 
@@ -51,7 +51,7 @@ pub(crate) struct History(Mutex<BTreeMap<(String, String), LinkHistory>>);
 struct LinkPast {
     from: String,
     to: String,
-    /// Every 15 seconds of the last hour.
+    /// One point for every 15 seconds of the last hour.
     hour: Vec<Point>,
     /// The worst state of each half hour of the last week.
     week: Vec<Point>,
@@ -94,7 +94,7 @@ impl History {
         known.iter().map(past).collect()
     }
 
-    /// Records the state of all links until it is dropped.
+    /// Records the state of all links periodically, until the future is dropped.
     pub(crate) async fn follow(&self, replication: &Replication) {
         loop {
             let status = replication.status().await;

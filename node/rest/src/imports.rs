@@ -6,7 +6,7 @@
 //! POST /admin/v1/imports/{import}    {"paused": true}, {"cut_over": true}, {"verify": true} …
 //! ```
 //!
-//! Invariant: no response has a secret key.
+//! Invariant: no response contains a secret key.
 
 use axum::Router;
 use axum::body::Bytes;

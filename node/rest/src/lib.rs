@@ -3,19 +3,19 @@
 //!
 //! ```text
 //! GET  /healthz                        200 while the process runs
-//! GET  /readyz                         leaders are known and volumes are writable, else 503 with what is missing
+//! GET  /readyz                         200 if leaders are known and volumes writable, else 503 with the reason
 //! GET  /metrics                        Prometheus text
 //! GET  /openapi.json                   all paths, as OpenAPI 3
 //! GET  /admin/v1/status                nodes, partitions, volumes of this datacenter       signed (service `meridian`)
 //! .../admin/v1/datacenters             what `meridian dc` does                              signed
 //! GET  /admin/v1/replication/status    how far each datacenter is behind                   signed
 //! GET  /admin/v1/replication/conflicts concurrent writes that lost                         signed
-//! POST /admin/v1/replication/restore   makes one of them the current object                signed
+//! POST /admin/v1/replication/restore   restores a write that lost a conflict               signed
 //! GET  /admin/v1/replication/parked    mirrors that are stalled                            signed
 //! GET  /admin/v1/replication/comparison  what differs between datacenters; POST compares now  signed
 //! GET  /admin/v1/replication/backlog   writes that have not arrived in ?to=                signed
 //! GET  /admin/v1/replication/explain   each datacenter's version of ?bucket=&key=          signed
-//! POST /admin/v1/replication/wait      waits until other datacenters have a state          signed
+//! POST /admin/v1/replication/wait      waits until other datacenters have caught up        signed
 //! GET  /admin/v1/events                what webhooks have not received yet              signed
 //! .../admin/v1/users, /groups, /buckets  what `meridian user`, `group` and `bucket` do     signed
 //! GET  /admin/v1/replication/history   the last hour and week of each link                  signed
@@ -26,8 +26,9 @@
 //! /dav/BUCKET/PATH                      WebDAV: see `webdav`                              Basic
 //! ```
 //!
-//! The gateway makes no decisions: the figures come from `meridian-replication`, `meridian-meta` and `meridian-control`
-//! through the `NodeView` that the binary provides. Errors are JSON: `{"error": "..."}` with what to do next.
+//! The gateway makes no decisions. It reports figures from `meridian-replication`, and from `meridian-meta` and
+//! `meridian-control` through the `NodeView` that the binary provides. An error response is JSON of the form
+//! `{"error": "..."}`, and its message says what to do next.
 
 mod admin;
 mod blob;

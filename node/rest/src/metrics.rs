@@ -1,5 +1,5 @@
-//! The metrics of one node, in the text format of Prometheus. Each node of a process has its own recorder, so that the
-//! REST port of each node of `meridian dev` reports that node only.
+//! The metrics of one node, in the text format of Prometheus. `meridian dev` runs several nodes in one process. Each
+//! node therefore has its own recorder, and its REST port reports only its own metrics.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -106,8 +106,8 @@ impl RequestKind {
 pub struct NodeMetrics {
     recorder: PrometheusRecorder,
     handle: PrometheusHandle,
-    /// A cache of metric handles, by gateway and status, then by operation (about a hundred). It avoids a lookup in the
-    /// recorder, which takes as long as the rest of a small request.
+    /// A cache of metric handles, by gateway and status, then by operation. There are about a hundred operations. The
+    /// cache avoids a lookup in the recorder, which would double the time of a small request.
     requests: RwLock<HashMap<(RequestKind, u16), HashMap<String, RequestMetrics>>>,
     /// The rendered text of the gauges whose series can disappear. They bypass the recorder, which would keep every
     /// series forever.

@@ -1,5 +1,5 @@
 //! The OpenAPI document of the REST port. It is maintained by hand. A test in this file compares it with the routes in
-//! the source code, and tests/tests/rest_api.rs with a running server.
+//! the source code, and tests/tests/rest_api.rs compares it with a running server.
 
 use axum::http::header;
 use axum::response::IntoResponse;

@@ -1,8 +1,8 @@
 //! The rotation of the cluster's secrets. `meridian secrets` requests each step, and this node performs it on all
 //! nodes.
 //!
-//! Invariants: no secret is part of a listing; the response to a step may contain secrets, and is sealed for the
-//! administrator who signed the request, because the port may have no TLS.
+//! Invariants: a listing contains no secrets. The response to a step may contain secrets, and the port may have no TLS.
+//! That response is therefore sealed (encrypted) with the secret key of the administrator who signed the request.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,8 @@ pub struct SecretsListing {
 pub struct VersionListing {
     pub kind: SecretKind,
     pub version: String,
-    /// `new` until it is used, `used` for the newest one in use, `accepted` after it was replaced, and `ended`.
+    /// One of `new` (not used yet), `used` (the current version), `accepted` (replaced, but still valid) and `ended`
+    /// (no longer valid).
     pub state: String,
     /// None for the version that the cluster was created with.
     pub created_unix_ms: Option<u64>,
@@ -71,23 +72,23 @@ pub struct NodePlace {
     pub node: String,
 }
 
-/// One step of a rotation. Each may be repeated.
+/// One step of a rotation. Every step can safely be repeated.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum SecretsStep {
     /// Creates a new version and sends it to all nodes. If a version exists that is not in use yet, it is sent again
     /// instead. The administrator's keys are always created anew.
     Create { kind: SecretKind },
-    /// Uses a version from now on. With `others_end_after_ms`, older ones end after that time.
+    /// Makes `version` the current version. If `others_end_after_ms` is set, older versions expire after that time.
     Use { kind: SecretKind, version: String, others_end_after_ms: Option<u64> },
-    /// Creates keys for the next certificates of some nodes.
+    /// Makes each listed node create a key pair for its next certificate.
     NextKeys { nodes: Vec<NodePlace> },
     /// Replaces the CA certificates that the listed nodes trust. Also replaces a node's own certificate if a new one is
     /// given.
     Install { authorities_pem: String, certificates: Vec<NewCertificate> },
     /// Removes the oldest version of the cluster key, if nothing in any datacenter is sealed under it. Repeat the step
-    /// until the report names the removed version or the data that is still sealed under it. `end_sessions`: do not
-    /// wait until the temporary credentials that were issued under the version expire.
+    /// until the report names the removed version or the data that is still sealed under it. If `end_sessions` is true,
+    /// the step does not wait until the temporary credentials that were issued under the version expire.
     Retire { end_sessions: bool },
 }
 
@@ -96,18 +97,18 @@ pub enum SecretsStep {
 #[serde(deny_unknown_fields)]
 pub struct NewCertificate {
     pub place: NodePlace,
-    /// None to keep the present one.
+    /// `None` keeps the node's current certificate.
     pub certificate_pem: Option<String>,
 }
 
 /// The outcome of a step.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct StepReport {
-    /// The version that was created or continued.
+    /// After `Create`: the new version, or the unused version that was sent again. After `Retire`: the removed version.
     pub version: Option<String>,
-    /// Access key and secret key, if the version is one of the administrator's keys.
+    /// The administrator's new access key and secret key, if the step created them.
     pub admin: Option<(String, String)>,
-    /// Public keys in hex digits.
+    /// The public key that each node created in a `NextKeys` step, in hex digits.
     pub keys: Vec<(NodePlace, String)>,
     /// The nodes where the step failed, and why.
     pub problems: Vec<(NodePlace, String)>,
@@ -116,7 +117,8 @@ pub struct StepReport {
     pub sealed: BTreeMap<String, SealedTexts>,
 }
 
-/// The data in a datacenter that is sealed under one version of the cluster key, as far as it was searched.
+/// Counts the data in a datacenter that is sealed under one version of the cluster key. The counts cover only the
+/// partitions that have been searched so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedTexts {
     pub partitions: u16,

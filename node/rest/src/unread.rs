@@ -1,5 +1,5 @@
-//! Closes the connection after a response to a request whose body was not read to its end. The listener then waits for
-//! the rest of the body for a limited time.
+//! Marks a connection for closing if the response was sent before the request body was read to its end. The listener
+//! waits a limited time for the rest of the body, and then closes the connection.
 //!
 //! Invariants: if the body was read to its end, the response is unchanged.
 

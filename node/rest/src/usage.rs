@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// interface.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageInfo {
-    /// Objects that are listed, and their bytes.
+    /// The current objects, which a listing shows, and their bytes.
     pub objects: u64,
     pub bytes: u64,
     /// Versions that newer ones or delete markers have replaced, and their bytes.
@@ -16,7 +16,7 @@ pub struct UsageInfo {
     /// Parts of uploads that are not completed, in this datacenter only.
     pub upload_parts: u64,
     pub upload_bytes: u64,
-    /// The figures are incomplete, because objects written before an upgrade are still being counted.
+    /// If true, the figures are incomplete, because objects written before an upgrade are still being counted.
     pub counting: bool,
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! GET POST          /admin/v1/users                          list; create, which returns the secret key once
 //! GET DELETE        /admin/v1/users/{user}
-//! PUT               /admin/v1/users/{user}/quota             {"bytes": 1073741824, "objects": null}; null: any number
+//! PUT               /admin/v1/users/{user}/quota             {"bytes": 1073741824, "objects": null}; null: no limit
 //! GET POST          /admin/v1/users/{user}/keys
 //! PUT DELETE        /admin/v1/users/{user}/keys/{key}        {"active": false} deactivates it
 //! PUT DELETE        /admin/v1/users/{user}/policies/{policy} {"document": "..."}
@@ -15,7 +15,7 @@
 //!                                                            "key": "k"}: whether that is allowed, and why
 //! ```
 //!
-//! Invariants: a secret key is in the response to its creation and in no other.
+//! Invariants: a secret key is returned only once, in the response to the request that created it.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -50,7 +50,8 @@ pub struct UserInfo {
     pub access_keys: Vec<KeyInfo>,
     pub policies: BTreeMap<String, String>,
     pub groups: Vec<String>,
-    /// What all buckets of the user store; `None` in the response to its creation, or if it can't be read now.
+    /// The total usage of the user's buckets. It is `None` in the response that creates the user, and when the usage
+    /// can't be read.
     #[serde(default)]
     pub usage: Option<UsageInfo>,
     #[serde(default)]
@@ -96,7 +97,8 @@ pub struct UserRequest {
     pub secret_key: Option<String>,
 }
 
-/// A request to create an access key: both fields, or neither for a generated one.
+/// A request to create an access key. Set both fields, or omit both to have the access key and its secret key
+/// generated.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct KeyRequest {
@@ -190,7 +192,7 @@ async fn one_with_usage(objects: &Objects, row: Result<UserRow, ObjectError>) ->
     Ok(with_usage(objects, vec![row?]).await.remove(0))
 }
 
-/// Users with the sum of what their buckets store.
+/// Converts user rows for a response, and adds the total usage of each user's buckets.
 async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Vec<UserInfo> {
     let (report, buckets) = (known_usage(objects).await, objects.list_buckets().await.unwrap_or_default());
     let mut by_owner: HashMap<&str, Usage> = HashMap::new();

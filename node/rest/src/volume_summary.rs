@@ -20,9 +20,9 @@ const LISTED_MAX: usize = 50;
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct VolumeSummary {
     volumes: u64,
-    /// By state: `creating`, `open`, `sealing`, `sealed`.
+    /// The number of volumes in each state: `creating`, `open`, `sealing`, `sealed`.
     states: BTreeMap<String, u64>,
-    /// What the copies in each datacenter contain.
+    /// Totals of the volume copies in each datacenter.
     datacenters: BTreeMap<String, CopiesSummary>,
     /// Volumes with a copy that is missing or unreachable: their total number, and a list of the first ones.
     incomplete_count: u64,

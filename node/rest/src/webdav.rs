@@ -6,7 +6,8 @@
 //! ```
 //!
 //! `dav-server` implements the protocol. Each request becomes S3 requests that are signed with the user's keys and
-//! handled by the S3 gateway of this node (`transport`), so that users and policies mean the same as in S3 (ADR 0212).
+//! handled by the S3 gateway of this node (see `transport`). Users and policies therefore apply exactly as in S3
+//! (ADR 0212).
 //!
 //! Invariants: a secret key is only accepted over a connection that is safe from eavesdropping; a PUT replaces a file
 //! when its whole body has arrived, or not at all; a lock is valid only on the node that granted it.
@@ -47,10 +48,10 @@ use locks::{DavLocks, SharedLocks};
 use transport::{GatewayClock, InMemory};
 
 const PREFIX: &str = "/dav";
-/// Memory for the bodies of all PUTs, and for blocks that are read.
+/// The memory for the bodies of all PUT requests together, and the size of the read cache.
 const WRITE_BUFFER_BYTES: u64 = 256 << 20;
 const CACHE_BYTES: u64 = 64 << 20;
-/// Bytes of a response that are read together.
+/// The number of bytes that are read from a file at once for a response.
 const READ_SIZE: usize = 256 << 10;
 /// How long an internal S3 request is retried. The time is short because WebDAV clients have short deadlines.
 const RETRY_FOR: Duration = Duration::from_secs(10);

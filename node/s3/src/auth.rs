@@ -1,7 +1,7 @@
 //! Identifies the sender of a request and checks its permissions.
 //!
-//! `authentication` verifies signatures, `access` and `guard` evaluate policies and access control lists, and `gateway`
-//! gives an operation the store and the authorised bucket.
+//! `authentication` verifies signatures. `access` and `guard` evaluate policies and access control lists. `gateway`
+//! provides each operation with the object store and with the bucket that the request was authorised for.
 
 pub(crate) mod access;
 pub(crate) mod access_check;

@@ -1,9 +1,9 @@
 //! Serves the query API of IAM and STS at the S3 endpoint. A request is a form that is posted to `/` and signed for
-//! `iam` or `sts`. The response uses the XML format of those services. Accounts manage their own users, groups, roles
-//! and policies with it; administrators manage those of all accounts.
+//! `iam` or `sts`. The response uses the XML format of those services. Accounts use this API to manage their own users,
+//! groups, roles and policies; administrators manage those of all accounts.
 //!
 //! Permissions come from the same policies as for S3, with actions named `iam:…` and `sts:…`. Invariants: no action
-//! runs before its signature is verified; a secret key is only in the response to the request that creates it; a caller
+//! runs before its signature is verified; a secret key is returned only once, by the request that creates it; a caller
 //! without permission gets `AccessDenied` whether the entity exists or not.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/APIReference/Welcome.html>,
@@ -49,12 +49,12 @@ use crate::protocol::signature_fields::session_token;
 const FORM_SIZE_MAX: u64 = 256 << 10;
 const FORM_TYPE: &str = "application/x-www-form-urlencoded";
 
-/// Responds to the requests of IAM and STS of one gateway.
+/// Handles the IAM and STS requests of one gateway.
 pub(crate) struct Iam {
     objects: Objects,
     credentials: Arc<dyn CredentialsProvider>,
     guard: Guard,
-    /// Requests of one key that may run at once.
+    /// Limits the number of concurrent requests per access key.
     keys: Arc<KeyLimits>,
     iam: Verifier,
     sts: Verifier,
@@ -280,7 +280,8 @@ const ACTIONS: [&str; 78] = [
     "UpdateUser",
 ];
 
-/// Actions that are authenticated by another proof than a signature; none is supported yet.
+/// Actions that are authenticated by a token from an identity provider instead of a signature. They are not supported
+/// yet.
 const UNSIGNED: [&str; 2] = ["AssumeRoleWithSAML", "AssumeRoleWithWebIdentity"];
 
 /// Actions that AWS has and this store does not support. They get 501 instead of `InvalidAction`.

@@ -1,6 +1,6 @@
 //! The S3 gateway: parses, authenticates and authorises S3 requests and turns them into operations of
 //! `meridian-object`. The library s3s reads and writes the protocol of S3 (parameters, XML). This crate adds limits,
-//! time-outs, validation of the request before any of it is used, memory limits for bodies, and S3's error messages.
+//! timeouts, validation of the request before any of it is used, memory limits for bodies, and S3's error messages.
 //!
 //! It does not use volumes, partitions or raft directly.
 //!
@@ -12,8 +12,8 @@
 //! `object::plain` (most GETs and PUTs) → an operation in `object` or `bucket` → `meridian-object`.
 //!
 //! Invariants: no request acts before its signature is verified; memory per request and for the whole gateway is
-//! bounded; bad input is a 4xx and never a panic; no secret, signature or body is logged by this crate. s3s itself
-//! logs whole requests: a log filter must silence `LOG_TARGET_SILENCED`.
+//! bounded; invalid input causes a 4xx response and never a panic; no secret, signature or body is logged by this
+//! crate. s3s itself logs whole requests: a log filter must silence `LOG_TARGET_SILENCED`.
 
 mod auth;
 mod bucket;

@@ -1,4 +1,5 @@
-//! S3's protocol: one request with its target, operation, body and values on the wire, and its errors and documents.
+//! The S3 wire protocol. These modules parse the target, operation, parameters and body of a request, and build errors
+//! and XML responses.
 //!
 //! Nothing here decides whether a request is allowed, and nothing reads or writes objects.
 

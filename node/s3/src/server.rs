@@ -1,7 +1,7 @@
 //! The S3 port: its listener, and the state shared by all connections.
 //!
-//! Invariants: those of the listener (`meridian-http-listener`): the number of connections is bounded, and no task is
-//! left when `serve` returns.
+//! Invariants: the number of connections is bounded, and no task is left when `serve` returns. The listener
+//! (`meridian-http-listener`) guarantees both.
 
 mod admission;
 mod codec;
@@ -54,7 +54,7 @@ pub enum ServeError {
     Listener(#[source] io::Error),
 }
 
-/// Serves S3 on `listener` until `shutdown` resolves, then lets running requests end within the limit.
+/// Serves S3 on `listener` until `shutdown` resolves, then gives running requests up to `shutdown_timeout` to finish.
 ///
 /// # Errors
 /// If the listener is unusable. The failure of a single connection is not an error.
@@ -70,7 +70,7 @@ pub async fn serve(
     serve_with(config, operations, Access::Guarded(guard), Some(store), listener, shutdown).await
 }
 
-/// `serve` for any implementation of the operations. Test implementations have no store.
+/// Like `serve`, but with any implementation of the S3 operations. For test implementations, `store` is `None`.
 pub(crate) async fn serve_with(
     config: S3Config,
     operations: impl S3,
@@ -119,7 +119,7 @@ fn listener_limits(config: &S3Config) -> ListenerLimits {
         handshake_timeout: limits.handshake_timeout,
         header_timeout: limits.header_timeout,
         write_stall_timeout: limits.write_stall_timeout,
-        // `admission` enforces this timeout instead of the listener, because it can send the client an S3 error.
+        // The listener does not enforce this timeout. `admission` does, because it can send the client an S3 error.
         body_idle_timeout: None,
         streams_per_connection_max: limits.streams_per_connection_max,
         headers_size_max: limits.headers_size_max,

@@ -1,7 +1,7 @@
 //! The canonical request and the string to sign.
 //!
-//! The path is canonicalised by service, as documented by AWS. S3 encodes the decoded path once, and keeps `//` and
-//! `..`. Every other service normalises the path and encodes the transmitted form a second time.
+//! The canonical form of the path depends on the service, as documented by AWS. S3 encodes the decoded path once, and
+//! keeps `//` and `..`. Every other service normalises the path and encodes the transmitted form a second time.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -49,8 +49,8 @@ pub(crate) fn canonical_request(
     Some(text)
 }
 
-/// The same canonical request with the path as it was sent. Some clients sign the path without escaping characters such
-/// as `=`, although S3 expects them to be escaped. `None` if there is no difference.
+/// Returns `canonical` with its path replaced by the path as the client sent it. Some clients sign the path without
+/// escaping characters such as `=`, although S3 expects them to be escaped. `None` if there is no difference.
 pub(crate) fn with_path_as_sent(canonical: &str, uri: &Uri) -> Option<String> {
     let (method, rest) = canonical.split_once('\n')?;
     let (path, rest) = rest.split_once('\n')?;
@@ -67,7 +67,8 @@ pub(crate) fn signature(key: &SigningKey, canonical: &str, date: &AmzDate, scope
     key.sign(&[crate::ALGORITHM, "\n", date.as_str(), "\n", a, b, c, d, e, f, g, "\n", hash])
 }
 
-/// A header's value as text: clients sign it in UTF-8 and send it in UTF-8 or ISO-8859-1.
+/// Decodes a header value as UTF-8, or as ISO-8859-1 if it is not valid UTF-8. Clients always sign the UTF-8 form, but
+/// may send either encoding.
 pub(crate) fn text_of(value: &HeaderValue) -> Cow<'_, str> {
     let bytes = value.as_bytes();
     match std::str::from_utf8(bytes) {
@@ -159,7 +160,7 @@ pub(crate) fn parameter(uri: &Uri, wanted: &str) -> Option<String> {
     decode_parameter(value)
 }
 
-/// A name or value of a query as text.
+/// Decodes the name or the value of a query parameter.
 pub(crate) fn decode_parameter(text: &str) -> Option<String> {
     String::from_utf8(decode_query(text)?).ok()
 }
@@ -187,7 +188,7 @@ fn decode(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Percent-encodes all characters except the unreserved ones, and `/` too unless `keep_slash`.
+/// Percent-encodes all characters except the unreserved ones. With `keep_slash`, `/` is left unchanged too.
 fn encode(bytes: &[u8], keep_slash: bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for byte in bytes {

@@ -34,7 +34,8 @@ impl ChunkVerifier {
         self.accepts("AWS4-HMAC-SHA256-PAYLOAD", &[&nothing, "\n", &chunk], signature)
     }
 
-    /// Verifies the signature of the trailers, each as `name:value` and a line feed, in the order of their names.
+    /// Verifies the signature of the trailers. `trailers` has one `name:value` line for each trailer, sorted by name.
+    /// Each line ends with a line feed.
     pub fn accepts_trailers(&mut self, trailers: &str, signature: &str) -> bool {
         let hash = PayloadHash::of(trailers.as_bytes()).to_string();
         self.accepts("AWS4-HMAC-SHA256-TRAILER", &[&hash], signature)

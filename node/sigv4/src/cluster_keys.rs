@@ -1,12 +1,13 @@
 //! The versions of the cluster's key. New data is sealed (encrypted and authenticated) under the version in use. Every
 //! sealed text names its key version, so that older texts stay readable.
 //!
-//! Version 0 is the key that the cluster was created with. Others have random numbers, so that two datacenters never
-//! give one number to two keys.
+//! Version 0 is the key that the cluster was created with. Later versions have random numbers, so that two datacenters
+//! do not assign the same number to different keys.
 //!
-//! Nothing is sealed under a retired version. Only the part of it that verifies the cookies of fids (blob ids) is kept.
+//! Nothing is sealed under a retired version. Its key is deleted, except for the derived key that verifies the cookies
+//! of fids (blob ids).
 //!
-//! Invariants: a version never gets another key; a version is in use only after every node has it.
+//! Invariants: the key of a version never changes; a version is in use only after every node has it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,14 +23,14 @@ use crate::seal::{BlobIdKey, ClusterKey, NONCE_LENGTH, Purpose, SealError, key_v
 pub struct KeyVersion {
     pub version: u32,
     pub key: ClusterKey,
-    /// When a later version came into use, in milliseconds since the Unix epoch; `None` for the one in use, and for one
-    /// that is not used yet. A text with a limited lifetime is refused once that lifetime has passed since the
-    /// replacement.
+    /// When this version was replaced by a later one, in milliseconds since the Unix epoch. `None` if this version is
+    /// in use, or has not been used yet. Tokens have a limited lifetime. Once that lifetime has passed since the
+    /// replacement, all tokens of this version are refused.
     pub replaced_unix_ms: Option<u64>,
 }
 
 impl KeyVersion {
-    /// Whether a text that is valid for `lifetime_ms` could have been made under this version.
+    /// Whether a token with a lifetime of `lifetime_ms` can still be valid if it was made under this version.
     pub fn is_recent(&self, lifetime_ms: u64, now_unix_ms: u64) -> bool {
         self.replaced_unix_ms.is_none_or(|replaced| now_unix_ms <= replaced.saturating_add(lifetime_ms))
     }
@@ -42,13 +43,13 @@ pub struct RetiredKey {
     pub blob_ids: BlobIdKey,
 }
 
-/// All versions. Clones share them.
+/// All versions of the cluster's key. Clones of this value share the same state.
 #[derive(Clone)]
 pub struct ClusterKeys(Arc<Shared>);
 
 struct Shared {
     versions: RwLock<Arc<Versions>>,
-    /// Whether this node has not reached another node recently.
+    /// Set while this node can't exchange key versions with any other node.
     may_be_outdated: AtomicBool,
 }
 
@@ -90,7 +91,7 @@ impl ClusterKeys {
         *known = Arc::new(Versions { changes: known.changes + 1, in_use, all, retired });
     }
 
-    /// Whether there may be a version in use that this node does not know, because it has not reached another node
+    /// Whether there may be a version in use that this node does not know, because it has not reached any other node
     /// recently. The node then can't distinguish a fid of that version from one that was never assigned.
     pub fn may_be_outdated(&self) -> bool {
         self.0.may_be_outdated.load(Ordering::Relaxed)

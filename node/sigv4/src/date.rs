@@ -1,4 +1,4 @@
-//! The time format of SigV4, `20150830T123600Z`: with a resolution of a second, always UTC.
+//! The time format of SigV4, such as `20150830T123600Z`. It has a resolution of one second and is always UTC.
 
 use std::fmt;
 
@@ -39,7 +39,7 @@ impl AmzDate {
         if bytes.len() != LENGTH || !digits(0..8) || bytes[8] != b'T' || !digits(9..15) || bytes[15] != b'Z' {
             return Err(DateError);
         }
-        // Parsed by hand, because each request has one or two of them and the general parser costs a microsecond.
+        // Parsed by hand, because each request has one or two dates and the general parser costs a microsecond.
         let two = |at: usize| ((bytes[at] - b'0') * 10 + (bytes[at + 1] - b'0')) as i8;
         let year = i16::from(two(0)) * 100 + i16::from(two(2));
         // A leap second is mapped to second 59, because `DateTime` does not accept 60.
@@ -68,7 +68,7 @@ impl AmzDate {
         &self.text[..DAY_LENGTH]
     }
 
-    /// Milliseconds since 1970; negative before.
+    /// Milliseconds since 1970. The value is negative for earlier times.
     pub fn unix_ms(&self) -> i64 {
         self.unix_ms
     }

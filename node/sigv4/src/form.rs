@@ -1,4 +1,4 @@
-//! The signature of a browser form, which covers its policy as sent in base64.
+//! The signature of a browser form. It covers the form's policy, in the base64 encoding in which the policy is sent.
 //!
 //! Invariants: signatures are compared in constant time.
 //!

@@ -1,10 +1,11 @@
 //! Secrets, scopes and signing keys, and a bounded cache of signing keys.
 //!
-//! A signing key takes four HMACs over (secret, day, region, service), so it is cached for the day. A cached key is
-//! used only if all four match, including the secret, so that a rotated secret never uses an old key.
+//! A signing key is derived from the secret, day, region and service. That takes four HMACs, so the key is cached. A
+//! cached key is used only if all four inputs match. So after a secret is rotated, the key of the old secret is never
+//! used.
 //!
-//! Invariants: at most `KEYS_CACHED_MAX` keys; only verified requests add keys, so that unauthenticated clients cannot
-//! fill the cache.
+//! Invariants: the cache holds at most `KEYS_CACHED_MAX` keys; only verified requests add keys, so that unauthenticated
+//! clients cannot fill the cache.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,10 +16,10 @@ use zeroize::Zeroizing;
 
 use crate::seal::ClusterKey;
 
-/// Most signing keys in the cache; each user needs one for each day, region and service.
+/// The maximum number of signing keys in the cache. The cache holds one for each access key.
 const KEYS_CACHED_MAX: usize = 1024;
 const TERMINATOR: &str = "aws4_request";
-/// Bytes of a secret's digest.
+/// The length of a secret's digest, in bytes.
 const DIGEST_LENGTH: usize = 16;
 
 /// A secret access key; wiped when dropped, and never shown by `Debug`.
@@ -116,7 +117,7 @@ impl Derived {
     }
 }
 
-/// Signing keys of verified requests, the latest of each access key.
+/// The signing keys of verified requests. Only the latest signing key is kept for each access key.
 pub(crate) struct KeyCache(Mutex<HashMap<String, Derived>>);
 
 impl KeyCache {

@@ -8,8 +8,8 @@
 //! hash.
 //!
 //! Invariants: secrets and signatures are compared in constant time and never shown by `Debug`; a request is accepted
-//! only if every `x-amz-*` header (and in Version 4 its `host`) was signed; the skew limit is checked before the
-//! signature, and no error reveals more than S3's own errors.
+//! only if every `x-amz-*` header (and in Version 4 its `host`) was signed; the limit on clock skew is checked before
+//! the signature, and no error reveals more than S3's own errors.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html>
 

@@ -83,7 +83,7 @@ impl Default for PayloadHasher {
     }
 }
 
-/// The kinds of `aws-chunked` bodies, by the signatures of their chunks and trailers.
+/// The kinds of `aws-chunked` bodies. They differ in whether the chunks are signed, and whether a trailer follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Chunked {
     Signed,
@@ -92,7 +92,7 @@ pub enum Chunked {
 }
 
 impl Chunked {
-    /// `None` if the claim means another kind of body.
+    /// Parses a value of `x-amz-content-sha256`. `None` if the value does not announce an `aws-chunked` body.
     pub fn parse(claim: &str) -> Option<Self> {
         [Self::Signed, Self::SignedWithTrailer, Self::UnsignedWithTrailer].into_iter().find(|it| it.text() == claim)
     }
@@ -113,10 +113,11 @@ pub enum PayloadClaim {
     Hash(PayloadHash),
     /// The signature does not cover the body.
     Unsigned,
-    /// The body has signed chunks, whose signatures follow from that of the request.
+    /// The body is `aws-chunked`. If its chunks are signed, their signatures form a chain that begins with the
+    /// signature of the request.
     Chunked(Chunked),
-    /// The header is missing: the signature covers the hash of the body itself, as usual for services other than S3, so
-    /// the body must be read before the signature can be verified.
+    /// The header is missing, as is usual for services other than S3. The signature still covers the hash of the body,
+    /// so the body must be read before the signature can be verified.
     Body,
 }
 
@@ -132,7 +133,8 @@ impl PayloadClaim {
         }
     }
 
-    /// The text in the canonical request; `None` while the body has not been hashed.
+    /// The text that represents the payload in the canonical request. `None` for `Body` if the hash of the body is not
+    /// given.
     pub(crate) fn canonical_text(&self, body: Option<&PayloadHash>) -> Option<String> {
         match self {
             Self::Hash(hash) => Some(hash.to_hex()),

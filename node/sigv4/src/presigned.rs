@@ -13,7 +13,7 @@ use crate::key::Scope;
 use crate::payload::PayloadClaim;
 use crate::verify::{SIGNATURE_LENGTH, SKEW_MS_MAX, VerifyError, parse_credential, parse_signed};
 
-/// The unverified claim of a presigned URL.
+/// The signature parameters of a presigned URL, parsed but not verified yet.
 pub struct PresignedUrl {
     pub(crate) access_key: String,
     pub(crate) scope: Scope,

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! The first form is for the key that the cluster was created with, the second one for later versions (`ClusterKeys`).
-//! The key of a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the additional data is the header
-//! (the bytes before the nonce) followed by the context. So a text can be opened only with the purpose and context that
-//! it was sealed for. The caller provides random nonces.
+//! The key of a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the additional authenticated data is
+//! the header (the bytes before the nonce) followed by the context. So a text can be opened only with the purpose and
+//! context that it was sealed for. The caller provides random nonces.
 //!
 //! Invariants: nothing of a sealed text is returned unless all of it is authentic; keys are never shown by `Debug`.
 
@@ -45,7 +45,8 @@ pub enum Purpose {
     ObjectKey,
     /// The data key of one object; its context identifies the object and its encryption method.
     DataKey,
-    /// Secrets in a response to an administrator, under a key made from the administrator's secret key.
+    /// Secrets in a response to an administrator. They are sealed under a key that is derived from the administrator's
+    /// secret key.
     Response,
 }
 
@@ -108,12 +109,12 @@ impl ClusterKey {
         self.deriver(purpose).derive(context)
     }
 
-    /// The part of the key that makes the cookies of fids, and nothing else.
+    /// The derived key that computes the cookies of fids. It can't be used for any other purpose.
     pub fn blob_id_key(&self) -> BlobIdKey {
         BlobIdKey(self.purpose_key(Purpose::BlobCookie))
     }
 
-    /// Derives keys for many contexts.
+    /// Returns a `Deriver`, which is faster than `derive` when keys for many contexts are needed.
     pub fn deriver(&self, purpose: Purpose) -> Deriver {
         Deriver(hmac::Key::new(hmac::HMAC_SHA256, &*self.purpose_key(purpose)))
     }
@@ -176,8 +177,8 @@ impl ClusterKey {
     }
 }
 
-/// The part of a retired cluster key that verifies the cookies of fids (blob ids). It is kept, because clients store
-/// fids forever.
+/// The key that verifies the cookies of fids (blob ids). It is derived from a cluster key, and is kept when that key is
+/// retired, because clients store fids forever.
 #[derive(Clone)]
 pub struct BlobIdKey(Zeroizing<[u8; KEY_LENGTH]>);
 
@@ -215,7 +216,7 @@ impl Deriver {
     }
 }
 
-/// The version of the key that a sealed text names; 0 for the first one.
+/// Returns the key version that a sealed text names. It is 0 for the key that the cluster was created with.
 ///
 /// # Errors
 /// `Short`, `Version`.
@@ -248,7 +249,7 @@ mod tests {
         ClusterKey::new([byte; KEY_LENGTH])
     }
 
-    /// These bytes are on disk and never change; a new form gets a new version.
+    /// This format is stored on disk and must never change. A new format needs a new format version.
     #[test]
     fn golden_bytes() {
         let sealed = key(7).seal(Purpose::SecretKey, "AK", b"hush", [9; NONCE_LENGTH]);

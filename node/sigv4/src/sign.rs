@@ -45,10 +45,9 @@ pub fn sign(
     sign_claim(parts, &PayloadClaim::Hash(*payload), credentials, scope, unix_ms)
 }
 
-/// `sign`, with a claim about the body instead of its hash.
+/// Like `sign`, but takes any `PayloadClaim`, such as `Unsigned`, instead of the hash of the body.
 ///
-/// # Errors
-/// As `sign`; also `NotText` for `PayloadClaim::Body`, which says nothing about the body that could be signed.
+/// # Errors The same as for `sign`. `PayloadClaim::Body` also causes `NotText`, because it contains no value to sign.
 pub fn sign_claim(
     parts: &mut Parts,
     payload: &PayloadClaim,

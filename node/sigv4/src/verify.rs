@@ -1,8 +1,9 @@
 //! Verification: `Claim::parse` returns the access key that a request claims, the caller looks up its secret, and
 //! `Verifier::verify` checks the signature.
 //!
-//! Invariants: the skew is checked against the caller's time before any signature is computed; `host` and all `x-amz-*`
-//! headers are covered by the signature; the comparison takes constant time.
+//! Invariants: the time of the request is compared with the server's time, which the caller passes, before any
+//! signature is computed; `host` and all `x-amz-*` headers are covered by the signature; the comparison takes constant
+//! time.
 
 use std::sync::Arc;
 
@@ -23,9 +24,9 @@ pub const SKEW_MS_MAX: u64 = 15 * 60 * 1000;
 const DATE: HeaderName = HeaderName::from_static(crate::DATE_HEADER);
 const PAYLOAD: HeaderName = HeaderName::from_static(crate::PAYLOAD_HEADER);
 pub(crate) const SIGNATURE_LENGTH: usize = 32;
-/// Most headers in one signature.
+/// The maximum number of headers that one signature may cover.
 const SIGNED_HEADERS_MAX: usize = 100;
-/// Initial capacity, enough for most clients.
+/// The initial capacity of the list of signed headers. It is enough for most clients.
 const SIGNED_HEADERS_USUAL: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +53,8 @@ pub enum VerifyError {
     Mismatch,
 }
 
-/// The unverified claim of a request.
+/// What a request states about its signature: the access key, scope, time and signed headers. It is parsed, but not
+/// verified yet.
 #[derive(Clone)]
 pub struct Claim<'r> {
     access_key: &'r str,
@@ -121,7 +123,7 @@ impl<'r> Claim<'r> {
     }
 }
 
-/// The time of a signature that uses the `Date` header.
+/// Reads the time of signing from the `Date` header, for a request without `x-amz-date`.
 pub(crate) fn http_date(headers: &HeaderMap) -> Result<AmzDate, VerifyError> {
     let date = single(headers, header::DATE, VerifyError::Date)?.ok_or(VerifyError::Date)?;
     AmzDate::parse_http(date).map_err(|_| VerifyError::Date)
@@ -152,8 +154,9 @@ pub(crate) fn parse_credential(text: &str) -> Option<(&str, &str, Scope)> {
     valid.then(|| (access_key, day, Scope::new(region, service)))
 }
 
-/// The names of signed headers in the order of the canonical request; some clients list them in another order. A name
-/// with capitals is invalid: it appears in no canonical request, so it would cover nothing.
+/// Parses the names of the signed headers. They are sorted as the canonical request requires, because some clients list
+/// them in another order. A name with upper-case letters is invalid, because a canonical request contains only
+/// lower-case names.
 pub(crate) fn parse_signed(text: &str) -> Option<Vec<&str>> {
     if text.bytes().fold(false, |found, byte| found | byte.is_ascii_uppercase()) {
         return None;
@@ -170,7 +173,7 @@ pub(crate) fn parse_signed(text: &str) -> Option<Vec<&str>> {
     are_single.then_some(names)
 }
 
-/// Verifies claims to one service, and caches the day's signing keys.
+/// Verifies the signatures of requests to one service, and caches the day's signing keys.
 pub struct Verifier {
     service: String,
     unsigned_payload: bool,
@@ -179,18 +182,19 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// `service` is the name that scopes must have.
+    /// `service` is the service name that the scope of each signature must contain.
     pub fn new(service: impl Into<String>) -> Self {
         Self { service: service.into(), unsigned_payload: false, chunked_payload: false, keys: KeyCache::new() }
     }
 
-    /// Also accepts `UNSIGNED-PAYLOAD`; only for bodies whose integrity is protected otherwise.
+    /// Also accepts `UNSIGNED-PAYLOAD`. Use this only if the integrity of bodies is protected in another way.
     pub fn allow_unsigned_payload(mut self) -> Self {
         self.unsigned_payload = true;
         self
     }
 
-    /// Accepts bodies in chunks; the caller separates them and verifies them with `chunks`.
+    /// Also accepts `aws-chunked` bodies. The caller splits such a body into its chunks and verifies them with
+    /// `chunks`.
     pub fn allow_chunked_payload(mut self) -> Self {
         self.chunked_payload = true;
         self
@@ -233,8 +237,7 @@ impl Verifier {
 
     /// Verifies a presigned URL, parsed from these `parts`, at the server's time `now_unix_ms`.
     ///
-    /// # Errors
-    /// `Expired` after its end; otherwise as `verify`.
+    /// # Errors `Expired` if the URL has expired. The other errors are the same as for `verify`.
     pub fn verify_url(
         &self,
         parts: &Parts,
@@ -258,7 +261,7 @@ impl Verifier {
         self.check_signature(parts, signer, &canonical, &url.signature)
     }
 
-    /// Verifies the chunks of a body whose request was verified as `claim`.
+    /// Returns a verifier for the chunks of a request's body. `claim` must already have been verified.
     pub fn chunks(&self, claim: &Claim, secret: &SecretKey) -> ChunkVerifier {
         let signer = Signer { access_key: claim.access_key, secret, date: &claim.date, scope: &claim.scope };
         let (key, _) = self.signing_key(&signer);
@@ -316,7 +319,7 @@ pub(crate) fn check_skew(date: &AmzDate, now_unix_ms: u64) -> Result<(), VerifyE
     if skew_ms > SKEW_MS_MAX { Err(VerifyError::Skewed { skew_ms }) } else { Ok(()) }
 }
 
-/// Headers that change the meaning of a request or its time of signing.
+/// The headers that the signature must cover, because they determine the meaning of the request or its time of signing.
 fn must_be_signed(parts: &Parts) -> impl Iterator<Item = &str> {
     let amz = parts.headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
     let is_dated_by_http = parts.headers.contains_key(AUTHORIZATION) && !parts.headers.contains_key(DATE);

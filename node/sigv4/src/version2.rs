@@ -1,8 +1,8 @@
 //! Signature Version 2: an HMAC-SHA1 over the method, three standard headers, every `x-amz-*` header and the resource.
 //! boto3 still uses it for presigned URLs and browser forms when its client has no region.
 //!
-//! As defined by S3, it covers neither the host nor the body, nor a parameter that is not a sub-resource, such as
-//! `prefix`.
+//! As defined by S3, the signature does not cover the host or the body. It also does not cover ordinary query
+//! parameters such as `prefix`.
 //!
 //! Invariants: every `x-amz-*` header and every sub-resource is signed, so that none can be added, removed or changed;
 //! the time is checked before a signature is computed; signatures are compared in constant time.
@@ -76,10 +76,10 @@ pub const SUBRESOURCES: [&str; 44] = [
 ];
 /// Parameters that are signed although they are not sub-resources.
 const SIGNED_TOO: [&str; 3] = ["defaultObjectAcl", "select-type", "storageClass"];
-/// Parameters that change the headers of a response.
+/// The prefix of the parameters that override headers of the response. These parameters are signed too.
 const OVERRIDES: &str = "response-";
 
-/// The unverified claim of a request.
+/// The Version 2 signature of a request, parsed but not verified yet.
 pub struct ClaimV2 {
     access_key: String,
     signature: Vec<u8>,
@@ -126,10 +126,10 @@ impl ClaimV2 {
     }
 
     /// Verifies the claim, parsed from these `parts`, at the server's time `now_unix_ms`. `host_bucket` is the bucket
-    /// in the host name.
+    /// name, if the request has it in the host name instead of the path.
     ///
-    /// # Errors
-    /// `Expired`, `Skewed`, and `Mismatch` for a wrong secret, and for any change of the request after it was signed.
+    /// # Errors `Expired` or `Skewed` if the time check fails. `Mismatch` for a wrong secret, and for any change of the
+    /// request after it was signed.
     pub fn verify(
         &self,
         parts: &Parts,
@@ -158,7 +158,7 @@ impl ClaimV2 {
             text.is_some_and(|text| sign(secret, &text).as_ref().ct_eq(&self.signature).into())
         };
         let path = parts.uri.path();
-        // The resource of a bucket ends with a slash, which clients sign but may omit in the request.
+        // For a request to a bucket, clients sign the path with a trailing slash, but may send it without the slash.
         let is_bucket = host_bucket.is_none() && path.len() > 1 && !path[1..].contains('/');
         if holds(path) || (is_bucket && holds(&format!("{path}/"))) { Ok(()) } else { Err(VerifyError::Mismatch) }
     }
@@ -205,7 +205,8 @@ fn signed_head(parts: &Parts, date: &str, is_url: bool) -> Option<String> {
     Some(text)
 }
 
-/// The path as transmitted, and the signed parameters with their values decoded.
+/// Builds the resource part of the signed text: the path as transmitted, followed by the signed parameters with their
+/// values decoded.
 fn resource(path: &str, query: Option<&str>, host_bucket: Option<&str>) -> Option<String> {
     let mut text = host_bucket.map(|bucket| format!("/{bucket}")).unwrap_or_default();
     text.push_str(path);

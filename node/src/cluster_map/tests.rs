@@ -28,7 +28,7 @@ fn datacenter(id: u8, name: &str) -> Datacenter {
     Datacenter { id: dc(id), name: name.parse().unwrap(), nodes: vec![node] }
 }
 
-/// The map of the first node of dc-a, which is configured with dc-b.
+/// The map of the first node of dc-a. Its configuration lists dc-a and dc-b.
 fn map() -> ClusterMap {
     let (own, other) = (datacenter(1, "dc-a"), datacenter(2, "dc-b"));
     ClusterMap {

@@ -1,9 +1,10 @@
-//! `meridian bench`: workloads over S3 and the blob API by many clients at once, with percentiles, CPU per operation by
-//! process, memory, disk, and verification of every byte that is read.
+//! `meridian bench`: runs workloads over S3 and the blob API with many concurrent clients. It reports latency
+//! percentiles, the CPU time per operation of each process, and memory and disk usage. Every byte that is read is
+//! verified.
 //!
 //! Invariants: the server and the load generator are separate processes, so that the server's CPU time can be measured.
-//! Each workload runs against all targets back to back, so that their ratio is meaningful even on a machine with other
-//! load.
+//! Each workload runs against all targets back to back, so that the ratio of their results is meaningful even on a
+//! machine with other load.
 
 mod connection;
 mod content;

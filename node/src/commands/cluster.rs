@@ -112,7 +112,7 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether the node serves requests; for health checks and scripts.
+/// Prints whether the node serves requests. The command is meant for health checks and scripts.
 pub async fn ready(connection: &ConnectionArgs) -> Result<ExitCode> {
     let (endpoint, ca_pem) = match &connection.endpoint {
         Some(endpoint) => {
@@ -141,7 +141,7 @@ pub async fn ready(connection: &ConnectionArgs) -> Result<ExitCode> {
     Ok(if serves { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
-/// Nodes, partitions and volumes of the datacenter.
+/// Prints the nodes, partitions and volumes of the datacenter.
 pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     let status: Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
     let ready = status["ready"].as_bool().unwrap_or(false);
@@ -208,7 +208,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     Ok(code)
 }
 
-/// Nodes whose certificates expire soon, or have expired.
+/// Returns a warning that lists the nodes whose certificates expire soon or have expired, if there are any.
 fn expiring(nodes: &Value, now_unix_ms: u64) -> Option<String> {
     let nodes = nodes.as_array().into_iter().flatten();
     let days = nodes.filter_map(|node| {
@@ -222,7 +222,8 @@ fn expiring(nodes: &Value, now_unix_ms: u64) -> Option<String> {
     Some(format!("CERTIFICATES EXPIRE in {first} days: {}; {advice}", names.join(", ")))
 }
 
-/// Volumes with fewer copies than their code requires, and the nodes that are missing for them.
+/// Returns a warning if volumes have fewer copies than their replica code requires. It names the nodes whose copies are
+/// missing.
 fn short_of_copies(volumes: &Value) -> Option<String> {
     let volumes = volumes.as_array().filter(|volumes| !volumes.is_empty())?;
     let without: BTreeSet<&str> = volumes

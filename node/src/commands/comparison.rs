@@ -23,12 +23,12 @@ const VERIFICATION: &str = "/admin/v1/verification";
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The JSON form. Field names are part of the API.
+/// The JSON output of `meridian replication verify`. Field names are part of the API.
 #[derive(Serialize)]
 struct Verified {
     #[serde(flatten)]
     comparison: ComparisonListing,
-    /// With `--bytes`.
+    /// The result of reading all volumes again. It is present only with `--bytes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     verification: Option<VerificationListing>,
 }
@@ -152,7 +152,7 @@ fn say_differences(listing: &ComparisonListing) -> Result<()> {
     say(rows).map(drop)
 }
 
-/// The damage that was found in the bytes of volumes and repaired.
+/// Prints the damage that was found in volumes and repaired.
 fn say_repaired(listing: &VerificationListing) -> Result<()> {
     for node in &listing.nodes {
         for damage in &node.repaired_damage {

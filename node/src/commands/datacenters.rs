@@ -18,8 +18,8 @@ use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::new_datacenter::{ClusterFiles, DatacenterPlan};
 use crate::output::{remark, say, say_json, table};
 
-/// How often the command checks whether all datacenters know the new one, and how often it prints which ones it waits
-/// for.
+/// How often the command checks whether all datacenters know the new one, and how often it prints the datacenters that
+/// it is still waiting for.
 const AGREED_POLL: Duration = Duration::from_millis(500);
 const REMARK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -48,7 +48,7 @@ async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What a datacenter still does or waits for.
+/// The text of the PROGRESS column: what the datacenter is waiting for, or how much it has copied.
 fn progress(datacenter: &DatacenterListing) -> String {
     if !datacenter.waits_for.is_empty() {
         return datacenter.waits_for.join("; ");
@@ -116,8 +116,8 @@ fn plan(args: &AddDatacenterArgs) -> DatacenterPlan {
 }
 
 /// Returns when every datacenter has committed the new one under its id. Two concurrent commands in datacenters that
-/// can't reach each other may get the same id. The later catalog row wins everywhere, and only the command that wrote
-/// it continues (ids-issued-once).
+/// can't reach each other may get the same id. Each command writes a catalog row for that id, and the later row wins
+/// everywhere. Only the command that wrote the winning row continues (ids-issued-once).
 async fn wait_until_known(
     client: &AdminClient,
     entry: &DatacenterEntry,

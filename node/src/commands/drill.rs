@@ -1,11 +1,11 @@
 //! `meridian drill`: cuts a datacenter off for a while, measures what happens, and writes a report.
 //!
-//! The command calls every datacenter at the REST port that the ready file lists. The datacenter that plays the lost
-//! one closes its own links to the other datacenters (the survivors). They stay closed under a lease that the command
-//! renews. If the command dies, the links open again after `LEASE_MS`.
+//! The command calls every datacenter at the REST port that the ready file lists. The datacenter whose loss is
+//! simulated closes its links to the other datacenters, which are called the survivors. The links stay closed as long
+//! as the command renews a lease. If the command dies, the links open again after `LEASE_MS`.
 //!
-//! Invariants: the links are opened again however the drill ends. The writes that would have been lost are determined
-//! while the links are closed, from the data that the survivors have at that time.
+//! Invariants: the links are always opened again, even if the drill fails or is interrupted. The writes that would have
+//! been lost are determined while the links are closed, from the data that the survivors have at that time.
 
 mod forecast;
 mod losses;
@@ -44,7 +44,7 @@ const LEASE_MS: u32 = 15_000;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of samples in a report. A longer drill takes them further apart.
+/// Maximum number of samples in a report. A longer drill increases the sample interval to stay within this limit.
 const SAMPLES_MAX: u32 = 3_600;
 /// Once the survivors' log positions have not changed for this long, they are assumed to have applied all that they
 /// received.
@@ -55,7 +55,7 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
 const LIST_DEADLINE: Duration = Duration::from_secs(120);
 /// Maximum number of partitions in one request, because the size of a request body is limited.
 const PLACES_MAX: usize = 1_000;
-/// How long the datacenters may take to catch up, and the longest single wait for that.
+/// How long the datacenters may take to catch up in total, and the timeout of one request that waits for them.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3600);
 const CATCH_UP_STEP: Duration = Duration::from_secs(10);
 
@@ -66,7 +66,7 @@ struct Site {
 }
 
 impl Site {
-    /// How much this datacenter has received of the writes of `of`.
+    /// Returns how far this datacenter has received the writes of the datacenter named `of`.
     async fn position(&self, of: &str) -> Result<DrillPosition> {
         let path = format!("/admin/v1/drill/position?of={of}");
         self.client
@@ -182,7 +182,7 @@ impl Drill {
         std::iter::once(&self.lost).chain(&self.survivors)
     }
 
-    /// Cuts the datacenter off, and opens its links again in every case.
+    /// Cuts the datacenter off and takes the measurements. Then opens its links again, even if a measurement failed.
     async fn run(&self, length: Duration) -> Result<DrillResult> {
         let mut stop = StopSignals::listen()?;
         let mut traffic: BTreeMap<&str, Traffic> = BTreeMap::new();
@@ -295,8 +295,8 @@ impl Drill {
         }
     }
 
-    /// Returns the writes up to the stamp `through` that are missing on the survivors, and the end of each log at that
-    /// stamp.
+    /// Returns the writes up to the stamp `through` that are missing on the survivors. Also returns, for each
+    /// partition, the position that the log of the disconnected datacenter had reached at that stamp.
     async fn losses(&self, through: u64) -> Result<(Losses, Vec<DrillPlace>)> {
         let positions = self.settled().await?;
         let saved = Saved::new(&positions);

@@ -1,7 +1,7 @@
-//! `meridian import`: buckets, users and objects of another S3 store.
+//! `meridian import`: copies buckets, users and objects from another S3 store.
 //!
-//! The commands read the other store themselves to count it and to copy the settings of buckets. Objects are copied by
-//! the nodes.
+//! The commands connect to the other store directly to count its objects and to copy the settings of its buckets. The
+//! objects themselves are copied by the nodes.
 
 mod quotas;
 mod source;
@@ -184,7 +184,8 @@ async fn cut_over(connection: &ConnectionArgs, name: &str, no_wait: bool, withou
     }
 }
 
-/// Prints a new reason why an import is blocked. The import retries, so the command continues.
+/// Prints why an import is blocked, unless the reason equals `known`, which is the previous reason. The import retries,
+/// so the command continues.
 fn report_problem(known: &mut String, report: &ImportReport) {
     let new = problem_of(report);
     if new != *known && !new.is_empty() {
@@ -193,7 +194,7 @@ fn report_problem(known: &mut String, report: &ImportReport) {
     *known = new;
 }
 
-/// The first reason why an import does not continue, or does not end.
+/// Returns the first problem that blocks the import or keeps it from finishing. Empty if there is none.
 fn problem_of(report: &ImportReport) -> String {
     let problem = report.buckets.iter().find(|bucket| !bucket.problem.is_empty());
     let failed = report.buckets.iter().find(|bucket| bucket.last_errors > 0 && !bucket.failures.is_empty());

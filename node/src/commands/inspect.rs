@@ -25,7 +25,7 @@ fn bucket_and_key(object: &str) -> Result<(&str, &str), UsageError> {
     names.ok_or_else(|| UsageError(format!("{object:?} is not BUCKET/KEY")))
 }
 
-/// Each datacenter's version of BUCKET/KEY.
+/// Prints the version of BUCKET/KEY that each datacenter has.
 pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> Result<ExitCode> {
     let (bucket, key) = bucket_and_key(object)?;
     let path = format!("/admin/v1/replication/explain?bucket={}&key={}", encode(bucket), encode(key));
@@ -123,8 +123,8 @@ pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: 
     show(connection, &restored, || format!("Restored {object}, {size}."))
 }
 
-/// Lists the parked mirrors, which are copies of volumes that are stalled because some bytes could not be fetched. Exit
-/// code 1 if there are any.
+/// Lists the parked mirrors. A mirror is parked when its replication has stalled because some bytes of the volume could
+/// not be fetched. The exit code is 1 if any mirror is parked.
 pub async fn replication_parked(connection: &ConnectionArgs) -> Result<ExitCode> {
     let parked: Vec<ParkedVolume> = AdminClient::connect(connection)?.get("/admin/v1/replication/parked").await?;
     let code = ExitCode::from(u8::from(!parked.is_empty()));

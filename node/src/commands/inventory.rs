@@ -64,7 +64,7 @@ pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) ->
     Ok(ExitCode::SUCCESS)
 }
 
-/// The volumes of the datacenter, or one of them.
+/// Lists the volumes of the datacenter, or only the volume `wanted`.
 pub async fn volumes(connection: &ConnectionArgs, wanted: Option<u32>) -> Result<ExitCode> {
     let mut volumes: Vec<VolumeListing> = AdminClient::connect(connection)?.get("/admin/v1/volumes").await?;
     if let Some(wanted) = wanted {

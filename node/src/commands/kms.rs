@@ -2,7 +2,7 @@
 //!
 //! The command edits each node's key list file and sends no requests. A running node reloads the file when it changes.
 //!
-//! Invariants: a key gets the same number of versions in all lists that one call changes.
+//! Invariant: when a command changes a key, the key gets the same number of versions in all of the selected lists.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -54,7 +54,8 @@ fn set_disabled(connection: &ConnectionArgs, place: &KeyPlace, id: &str, disable
     })
 }
 
-/// The files of the selected lists.
+/// Returns the paths of the key lists to use: the file given with `--file`, or else the list of every node in the
+/// cluster directory.
 fn lists(connection: &ConnectionArgs, place: &KeyPlace) -> Result<Vec<PathBuf>> {
     if let Some(file) = &place.file {
         return Ok(vec![file.clone()]);

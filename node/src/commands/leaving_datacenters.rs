@@ -42,24 +42,25 @@ struct Departure {
     datacenter: String,
     /// The state of the datacenter: `member`, `leaving`, `lost` (given up, but not forgotten yet) or `forgotten`.
     state: String,
-    /// Writes whose bytes no other datacenter has completely; each is a line of the list.
+    /// The number of writes whose bytes no other datacenter has completely. The list of lost writes has one line for
+    /// each.
     lost_writes: u64,
     /// The lost writes whose keys were reverted to an older version.
     replaced_by_older: u64,
     /// The other datacenters have every write that the datacenter acknowledged up to this time, in milliseconds since
     /// the Unix epoch. Later writes that are not in the list may be lost too.
     known_until_ms: u64,
-    /// A lower bound on the writes after `known_until_ms` that no other datacenter has. It is based on the datacenter's
-    /// reports.
+    /// A lower bound on the writes after `known_until_ms` that no other datacenter has. It is based on the reports that
+    /// the departing datacenter sent.
     unknown_writes: u64,
-    /// Bytes of its volumes that only one other datacenter has, on one disk.
+    /// Bytes of the departing datacenter's volumes that have only one copy left, on one disk of another datacenter.
     bytes_on_one_disk: u64,
     /// Buckets whose home was the datacenter. They accept no writes until they get another home.
     homes: Vec<String>,
     report: Option<PathBuf>,
 }
 
-/// Removes a datacenter once everything that it has is stored elsewhere.
+/// Removes a datacenter once all of its data is stored in other datacenters.
 pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_beyond(connection, std::slice::from_ref(&args.name))?;
     let request = LeaveRequest { name: args.name.clone(), cancel: args.cancel, dry_run: args.dry_run };
@@ -178,8 +179,8 @@ async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()
 pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_beyond(connection, &args.names)?;
     if !args.dry_run {
-        // Give up all lost datacenters before forgetting any. The remaining datacenters would otherwise wait for a lost
-        // one that was not given up yet.
+        // Declare all of the datacenters lost before forgetting any of them. Forgetting one needs the agreement of all
+        // remaining datacenters, and a datacenter counts as remaining until it is declared lost.
         for name in &args.names {
             let request = DepartureRequest { also_lost: args.names.clone(), ..DepartureRequest::of(name) };
             let _: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
@@ -249,7 +250,7 @@ struct Listed {
     replaced_by_older: u64,
 }
 
-/// Requests all lost writes, and writes each as a line of JSON.
+/// Fetches all lost writes and counts them. If `list` is given, appends one line of JSON to it for each lost write.
 async fn list_lost(
     client: &AdminClient,
     mut request: DepartureRequest,
@@ -386,7 +387,7 @@ fn report(connection: &ConnectionArgs, departure: &Departure, waits_for: &[Strin
     say(text).map(drop)
 }
 
-/// A warning about objects that are no longer stored twice.
+/// Returns a warning if some data of the departing datacenter has only one copy left.
 fn on_one_disk(departure: &Departure) -> Option<String> {
     let (bytes, name) = (departure.bytes_on_one_disk, &departure.datacenter);
     let text = || {
@@ -398,7 +399,7 @@ fn on_one_disk(departure: &Departure) -> Option<String> {
 /// Periodically prints what the command waits for, with a time estimate if the remaining bytes decrease.
 struct Progress {
     printed: Option<Instant>,
-    /// The first number of bytes, and when it was reported.
+    /// The first reported number of remaining bytes, and when it was reported. The time estimate is based on it.
     first: Option<(u64, Instant)>,
 }
 

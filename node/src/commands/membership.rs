@@ -36,7 +36,8 @@ struct Addition {
     /// None for a dry run.
     id: Option<u32>,
     config: Option<PathBuf>,
-    /// The bytes that move to the node until all nodes hold the same amount.
+    /// An estimate of the bytes that will move to the new node: an equal share of the datacenter's data, or the data of
+    /// the node that it replaces.
     bytes: u64,
     /// The node that it replaces.
     replaces: Option<RemovedNode>,
@@ -69,7 +70,8 @@ async fn join(
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces: None })
 }
 
-/// Adds a node to replace one that is lost, or one that leaves afterwards.
+/// Replaces a node with a new one. If the old node is not live, it is removed as lost. Otherwise it leaves once its
+/// data has moved.
 pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Result<ExitCode> {
     let directory = open(connection, &args.new)?;
     let client = client(connection, &directory)?;
@@ -122,7 +124,7 @@ fn check_free(directory: &ClusterDirectory, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Adds the node, and tries again for a while if the cluster can't do that yet.
+/// Adds the node to the cluster. A failed request is retried for up to `wait`.
 async fn register(client: &AdminClient, entry: &NodeEntry, wait: Duration) -> Result<AddedNode> {
     let until = Instant::now() + wait;
     loop {
@@ -164,7 +166,8 @@ fn amount(node: &RemovedNode) -> String {
     format!("{} replicas and {} mirrors, {bytes}, are to be copied: about {time}", node.replicas, node.mirrors)
 }
 
-/// Removes a node: at once if it is lost, else when its data has moved.
+/// Removes a node. A lost node is removed immediately. Any other node is removed when its data has moved to other
+/// nodes.
 pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_beside(connection, &args.node)?;
     let removal = match (args.lost, args.cancel) {
@@ -243,7 +246,7 @@ fn place(args: &NewNodeArgs) -> Place {
     }
 }
 
-/// The rack that was named, or the one with the fewest nodes.
+/// Returns the rack given with `--rack`, or else the rack with the fewest nodes.
 fn rack(args: &NewNodeArgs, nodes: &[&NodeListing]) -> String {
     let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
     nodes.iter().for_each(|node| *racks.entry(&node.rack).or_default() += 1);

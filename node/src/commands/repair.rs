@@ -16,7 +16,7 @@ use crate::server::{self, RestartReport, RestartRequest};
 /// Deleted data below this size is normal, and is not shown.
 const DELETED_BYTES_SHOWN_MIN: u64 = 1 << 20;
 
-/// Shows or controls repair in the datacenter. Exit code 1 while copies are missing.
+/// Shows or controls repair in the datacenter. `repair status` exits with 1 while copies are missing.
 pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Result<ExitCode> {
     let set = async |paused| -> Result<RepairListing> {
         let client = AdminClient::connect_to_first(connection)?;
@@ -51,7 +51,8 @@ pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Res
     Ok(ExitCode::from(u8::from(is_short)))
 }
 
-/// Restarts a datacenter from the node whose configuration is given, or reports what that would lose.
+/// Restarts the raft groups of a datacenter from the data of one node, whose configuration is `args.config`. A dry run
+/// only reports what would be lost.
 async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode> {
     let mut config = NodeConfig::load(&args.config)?;
     config.data = args.data.clone().unwrap_or(config.data);

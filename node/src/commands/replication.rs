@@ -16,7 +16,7 @@ use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::output::{in_words, remark, say, say_json};
 use crate::signals::StopSignals;
 
-/// Prints the status once, or at the interval `watch` until Ctrl-C.
+/// Prints the status once. If `watch` is set, prints it repeatedly at that interval until Ctrl-C.
 pub async fn replication_status(connection: &ConnectionArgs, watch: Option<Duration>) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let last = Cell::new(None);
@@ -65,7 +65,7 @@ fn exit_code(verdict: Health) -> ExitCode {
     })
 }
 
-/// Blocks until the state is reached; exit code 2 on a timeout.
+/// Waits until the datacenters named with `--in` have the requested writes. The exit code is 2 on a timeout.
 pub async fn replication_wait(connection: &ConnectionArgs, args: &WaitArgs) -> Result<ExitCode> {
     if args.destinations.is_empty() {
         return Err(UsageError("--in names no datacenter".to_owned()).into());

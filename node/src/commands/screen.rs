@@ -1,7 +1,7 @@
 //! The screen of `meridian replication status`: the response as a sequence of tables.
 //!
-//! This module only formats the response, and derives no states of its own. Invariants: an unknown value is `?`, an
-//! absent one is `-`; a cell from a stale report shows the report's age.
+//! This module only formats the response, and derives no states of its own. Invariants: an unknown value is shown as
+//! `?`, and a value that does not exist is shown as `-`. A cell from a stale report shows the report's age.
 
 use meridian_replication::{
     BudgetState, BudgetStatus, DatacenterStatus, Exposure, LagCell, LagState, LinkStatus, ReplicationStatus,
@@ -80,7 +80,7 @@ fn datacenters(rows: &[DatacenterStatus]) -> String {
     shown.fitted().to_string()
 }
 
-/// The clock offset, marked if it is larger than it should be.
+/// The clock offset of a datacenter, followed by a warning mark if the offset is too large.
 fn clock(row: &DatacenterStatus) -> String {
     let offset = row.clock_offset_ms.map_or("?".to_owned(), |ms| format!("{ms:+}ms"));
     match row.clock_state {
@@ -152,7 +152,7 @@ fn links(rows: &[LinkStatus]) -> String {
     format!("{}{}", shown.fitted(), reasons.collect::<String>())
 }
 
-/// The loss budgets of buckets, and whether they hold.
+/// The table of the buckets' loss budgets. It shows whether each budget is currently met.
 fn budgets(rows: &[BudgetStatus]) -> String {
     let mut shown = table(&["LOSS BUDGET", "MAX", "STATE", "WITHOUT COPY", "WAITED", "REFUSED", "UNCOVERED"]);
     for row in rows {
@@ -214,8 +214,8 @@ fn totals(status: &ReplicationStatus) -> String {
     lines.join("\n")
 }
 
-/// The time up to which every datacenter has all metadata and object bytes. Data that was deleted after this time is
-/// kept for the datacenter that lags most.
+/// The line that shows the time up to which every datacenter has all metadata and object bytes. Data that was deleted
+/// after this time is kept for the datacenter that lags most.
 fn everywhere(lag: &[LagCell]) -> Option<String> {
     let last = lag.iter().max_by_key(|cell| cell.durable_ms.unwrap_or(u64::MAX))?;
     let Some(behind) = last.durable_ms else {
@@ -231,7 +231,7 @@ fn everywhere(lag: &[LagCell]) -> Option<String> {
     Some(line)
 }
 
-/// How far a datacenter has copied the metadata of the others.
+/// The progress line of a datacenter that is copying the metadata of the others. `None` if it is not copying.
 fn copy(row: &DatacenterStatus) -> Option<String> {
     let copy = row.copy.as_ref()?;
     let left = copy

@@ -1,7 +1,8 @@
 //! `meridian secrets list` and `secrets rotate`.
 //!
-//! A new version is first sent to all nodes, and is used only when all of them have it (secrets-reach-all-first). The
-//! state of a rotation is on the nodes, so that the command can be interrupted at any time and run again.
+//! A new version of a secret is first sent to all nodes, and is used only when all of them have it
+//! (secrets-reach-all-first). The state of a rotation is on the nodes, so that the command can be interrupted at any
+//! time and run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -124,7 +125,8 @@ impl Rotation<'_> {
         Ok(ExitCode::from(u8::from(!missing.is_empty())))
     }
 
-    /// Waits until no node is missing except those in `--without`.
+    /// Polls the listing until `missing` returns no nodes. Nodes named with `--without` are ignored. `what` describes
+    /// the awaited event in messages.
     async fn wait(&self, what: &str, missing: impl Fn(&SecretsListing) -> Vec<String>) -> Result<()> {
         let (begun, mut printed) = (Instant::now(), Instant::now());
         let wait = self.args.as_ref().map_or(Duration::ZERO, |args| args.wait);
@@ -180,8 +182,8 @@ impl Rotation<'_> {
         self.step(&SecretsStep::Use { kind, version, others_end_after_ms: Some(0) }).await.map(drop)
     }
 
-    /// Removes the oldest cluster key once nothing is sealed under it. Prints the progress of the search for sealed
-    /// data.
+    /// Removes the oldest cluster key once nothing is encrypted under it. Prints the progress of the search for data
+    /// that still uses the key.
     async fn retire_cluster_key(&self, end_sessions: bool) -> Result<()> {
         let (begun, mut printed) = (Instant::now(), Instant::now());
         let wait = self.args.as_ref().map_or(Duration::ZERO, |args| args.wait);
@@ -253,7 +255,7 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// The nodes that take part.
+    /// The nodes that take part in the rotation: all except those named with `--without`.
     async fn places(&self) -> Result<Vec<NodePlace>> {
         let without = self.without();
         let nodes = self.listing().await?.nodes.into_iter().filter(|node| !without.contains(node.node.as_str()));
@@ -332,7 +334,8 @@ fn sign(authority: &Authority, (place, public_key): (NodePlace, String), days: u
     Ok(NewCertificate { place, certificate_pem: Some(certificate) })
 }
 
-/// The directory `ca` of a cluster directory. While one CA replaces another, `ca.pem` has both, the current one first.
+/// The directory `ca` of a cluster directory. While one CA replaces another, `ca.pem` contains the certificates of
+/// both, and the new one comes first.
 struct CaDirectory {
     path: PathBuf,
     cluster_name: String,
@@ -361,7 +364,8 @@ impl CaDirectory {
         Authority::load(&self.cluster_name, self.read("ca.pem")?, &self.read("ca.key")?)
     }
 
-    /// Creates the next CA, or reuses one that was created earlier. Returns the CAs that nodes trust in the meantime.
+    /// Creates the next CA, or reuses one that was created earlier. Returns the certificates that nodes must trust
+    /// during the rotation: those of the next CA and of the existing CAs.
     fn prepare_next(&self) -> Result<String> {
         if !self.path.join("next.pem").exists() {
             let next = Authority::create(&self.cluster_name)?;
@@ -382,7 +386,7 @@ impl CaDirectory {
         std::fs::remove_file(self.path.join("next.key")).context("finish the CA rotation")
     }
 
-    /// The certificate of the present CA alone.
+    /// Returns only the certificate of the current CA, which is the first one in `ca.pem`.
     fn present(&self) -> Result<String> {
         first_certificate(&self.read("ca.pem")?)
     }

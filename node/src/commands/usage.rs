@@ -1,4 +1,4 @@
-//! Usage and quotas in tables and requests.
+//! Helpers for the bucket and user commands: they format usage and quotas as table cells, and send quota changes.
 
 use anyhow::Result;
 use http::Method;

@@ -1,4 +1,4 @@
-//! `meridian volume verify`, and the damage that `status` and `repair status` show.
+//! `meridian volume verify`. Also prints the damage report of `status` and `repair status`.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,7 +16,8 @@ const PATH: &str = "/admin/v1/verification";
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Reads volumes again now, and waits for the result. Exit code 1 while something is damaged or missing.
+/// Starts a verification of the volumes immediately, and waits for the result. The exit code is 1 if data is still
+/// damaged or missing afterwards.
 pub async fn verify(connection: &ConnectionArgs, args: &VerifyArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_to_first(connection)?;
     let request = VerifyRequest { volume: args.volume };
@@ -54,7 +55,7 @@ pub async fn verify(connection: &ConnectionArgs, args: &VerifyArgs) -> Result<Ex
     Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
-/// The requested verification of a volume, or of all, on each node.
+/// Returns each node's verification run for `volume`. `None` selects the runs that verify all volumes.
 fn runs(listing: &VerificationListing, volume: Option<u32>) -> impl Iterator<Item = &VerificationRun> {
     listing.nodes.iter().flat_map(|node| &node.runs).filter(move |run| run.volume == volume)
 }

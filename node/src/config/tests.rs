@@ -72,7 +72,7 @@ fn a_good_file_is_taken_and_survives_a_round_trip() {
 }
 
 #[test]
-fn each_mistake_is_named_with_its_mend() {
+fn each_mistake_is_reported_with_its_fix() {
     assert!(refusal(|f| f.version = 9).contains("version"));
     assert!(refusal(|f| f.cluster.replication = "200".into()).contains("needs 2 other datacenters"));
     assert!(refusal(|f| f.timing.lag_warn_ms = 60_001).contains("timing.lag_warn_ms"));

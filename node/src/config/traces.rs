@@ -19,10 +19,10 @@ const SAMPLED_PERCENT: f64 = 1.0;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TracesSection {
-    /// `http://` or `https://`, without a path.
+    /// The URL of the receiver. It begins with `http://` or `https://` and has no path.
     pub endpoint: String,
-    /// The share of requests that are traced, 0 to 100. A request whose `traceparent` has the sampled flag is always
-    /// traced.
+    /// The percentage of requests that are traced, from 0 to 100. A request whose `traceparent` has the sampled flag is
+    /// always traced.
     #[serde(default = "sampled_percent")]
     pub sampled_percent: f64,
     /// CA certificates that verify the receiver, in PEM form. The path is relative to `node.toml`.

@@ -22,9 +22,9 @@ const NAME_LENGTH_MAX: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookSection {
-    /// The name that buckets use.
+    /// The name by which the event rules of buckets refer to this webhook.
     pub name: String,
-    /// `http://` or `https://`.
+    /// The URL of the receiver. It begins with `http://` or `https://`.
     pub url: String,
     /// A file with one HTTP header, which is sent with each request. The file must be readable by its owner only. The
     /// path is relative to `node.toml`.

@@ -2,8 +2,8 @@
 //! first. A mount therefore survives the failure of a node. If the whole datacenter fails, the mount continues with the
 //! files that another datacenter has (docs/files.md).
 //!
-//! Invariants: each request has a deadline; after a while the first endpoint is tried again, but only by one request,
-//! because the attempt may take long to fail.
+//! Invariants: each request has a deadline. After a switch to another endpoint, the first endpoint is tried again
+//! periodically. Only one request tries it each time, because the attempt may take long to fail.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::tls_client::{HttpClient, http_client};
 /// Timeout for the response headers, including the upload of one part, and for each piece of the response body. A long
 /// copy does not time out, because the server sends spaces until it ends.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
-/// The longest response: a listing, or a block of a file.
+/// Maximum size of a response body. The largest responses are listings and blocks of files.
 const RESPONSE_SIZE_MAX: usize = 64 << 20;
 /// How often the first endpoint is tried again while another one is used.
 const RETURN_AFTER: Duration = Duration::from_secs(30);
@@ -33,7 +33,7 @@ const RETURN_AFTER: Duration = Duration::from_secs(30);
 const REFUSALS_MAX: u32 = 5;
 
 pub struct Endpoints {
-    /// Not empty; without a slash at the end.
+    /// The endpoint URLs, without a trailing slash. There is at least one.
     addresses: Vec<String>,
     http: HttpClient,
     used: Mutex<Used>,
@@ -41,7 +41,7 @@ pub struct Endpoints {
 
 #[derive(Debug, Clone, Copy)]
 struct Used {
-    /// The index of the address.
+    /// The index in `Endpoints::addresses` of the endpoint in use.
     place: usize,
     since: Instant,
     /// Failed responses since the last successful one.
@@ -50,7 +50,7 @@ struct Used {
 
 impl Endpoints {
     /// # Errors
-    /// `UsageError` without an address, or without a CA for `https`.
+    /// `UsageError` if `addresses` is empty, or if an `https` address has no CA certificate.
     pub fn new(addresses: &[String], ca_pem: Option<&str>) -> Result<Self> {
         let first = addresses.first().ok_or_else(|| UsageError("there is no S3 address to mount from".to_owned()))?;
         let http = http_client(first, ca_pem)?;
@@ -58,7 +58,7 @@ impl Endpoints {
         Ok(Self { addresses, http, used: Mutex::new(Used { place: 0, since: Instant::now(), refusals: 0 }) })
     }
 
-    /// Notes how a request to an address ended.
+    /// Records the outcome of a request to `address`, and switches to another endpoint if necessary.
     fn note(&self, address: &str, is_served: bool, has_responded: bool) {
         let mut used = self.used.lock();
         if self.addresses[used.place] != address {

@@ -21,8 +21,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::mount::mounted::{Mounted, NAME_LENGTH_MAX, NewAttributes, Node};
 
-/// How long the kernel may use attributes and names without a new request. Another mount's changes are seen after that,
-/// and at once when a file is opened.
+/// How long the kernel may use attributes and names without a new request. Changes made through another mount become
+/// visible after this time, or immediately when the file is opened.
 const CACHED: Duration = Duration::from_secs(1);
 /// The inode number for a directory entry that the kernel has not looked up.
 const UNKNOWN: INodeNo = INodeNo(0xffff_ffff);
@@ -31,7 +31,8 @@ const FIRST: Generation = Generation(0);
 const BLOCK_SIZE: u64 = 512;
 const SPACE_UNIT: u32 = 4096;
 const NS_PER_S: i128 = 1_000_000_000;
-/// How often a process that waits for a lock tries to acquire it.
+/// The delay between attempts to acquire a lock for a waiting process. It starts at the minimum and doubles up to the
+/// maximum.
 const LOCK_DELAY_MIN: Duration = Duration::from_millis(20);
 const LOCK_DELAY_MAX: Duration = Duration::from_millis(500);
 
@@ -54,7 +55,7 @@ pub struct FileSystem {
     pub runtime: Handle,
     /// The requests that have no response yet.
     pub tasks: TaskTracker,
-    /// Set when the session exists.
+    /// Sends cache invalidations to the kernel. It is set once the FUSE session has been created.
     pub kernel: Arc<OnceLock<Notifier>>,
 }
 
@@ -120,7 +121,7 @@ fn attr_of(node: &Node) -> FileAttr {
         crtime: modified,
         kind: kind_of(attributes.kind),
         perm: attributes.permissions as u16,
-        // Directories report one link too: their subdirectories are not counted.
+        // The link count is 1 for directories too, because subdirectories are not counted.
         nlink: u32::from(!node.is_deleted),
         uid: attributes.uid,
         gid: attributes.gid,
@@ -607,7 +608,7 @@ fn lock_kind(typ: i32) -> LockKind {
     if typ == F_RDLCK { LockKind::Shared } else { LockKind::Exclusive }
 }
 
-/// The value of an extended attribute, or its size if the caller requests that.
+/// Responds with the value of an extended attribute. If `size` is 0, responds only with the length of the value.
 fn send(reply: ReplyXattr, value: &[u8], size: u32) {
     match size as usize {
         0 => reply.size(value.len() as u32),

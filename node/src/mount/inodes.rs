@@ -15,13 +15,13 @@ struct Node {
     lookups: u64,
     /// The size that the kernel has cached, in bytes.
     size: u64,
-    /// The kernel has to look the file up again before it opens it.
+    /// The last open was refused because the kernel had cached another size. See `Inodes::accepts_size`.
     is_refused: bool,
     /// The value of `Inodes::changes` when this mount last changed the file.
     changed: u64,
-    /// When this mount has last changed the entries of the directory; nanoseconds since 1970.
+    /// When this mount last changed the entries of the directory, in nanoseconds since 1970.
     entries_ns: Option<i128>,
-    /// When this mount has last renamed the file; nanoseconds since 1970.
+    /// When this mount last renamed the file, in nanoseconds since 1970.
     renamed_ns: Option<i128>,
     /// The group of new entries, if it is a directory with the setgid bit.
     group: Option<u32>,
@@ -86,15 +86,16 @@ impl Inodes {
         }
     }
 
-    /// The kernel has written up to `end`.
+    /// Records that the kernel has written up to the offset `end`, which may increase the size that it has cached.
     pub fn note_write(&mut self, number: u64, end: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.size = node.size.max(end);
         }
     }
 
-    /// Whether the kernel may open a file that has `size` bytes. If the kernel has cached another size, it must look
-    /// the file up first. That is required only once, so that a continuously growing file can be opened.
+    /// Whether the kernel may open a file that has `size` bytes. If the kernel has cached another size, the open is
+    /// refused, so that the kernel looks the file up again. The next attempt is always accepted. Otherwise a
+    /// continuously growing file could never be opened.
     pub fn accepts_size(&mut self, number: u64, size: u64) -> bool {
         let Some(node) = self.nodes.get_mut(&number) else { return true };
         node.is_refused = node.size != size && !node.is_refused;
@@ -134,7 +135,7 @@ impl Inodes {
         }
     }
 
-    /// This mount has changed a file.
+    /// Records that this mount has changed a file.
     pub fn note_change(&mut self, number: u64) {
         self.changes += 1;
         if let Some(node) = self.nodes.get_mut(&number) {
@@ -163,14 +164,15 @@ impl Inodes {
         }
     }
 
-    /// A file or an empty directory was deleted.
+    /// Records that a file or an empty directory was deleted.
     pub fn remove(&mut self, path: &str) {
         if let Some(node) = self.by_path.remove(path).and_then(|number| self.nodes.get_mut(&number)) {
             node.path = None;
         }
     }
 
-    /// A file or directory was renamed, with everything below it. An existing entry with the new name is deleted.
+    /// Records that a file or directory was renamed, and updates all paths below it. An existing entry with the new
+    /// name is deleted.
     pub fn rename(&mut self, from: &str, to: &str) {
         self.remove(to);
         let below = format!("{from}/");

@@ -49,7 +49,7 @@ const SECRET_KEY_VARIABLE: &str = "MERIDIAN_SECRET_KEY";
 /// Mounts a bucket.
 ///
 /// # Errors
-/// `UsageError` without FUSE, without the directory, or for a bucket that the user can't use.
+/// `UsageError` if FUSE is not available, the directory does not exist, or the user can't use the bucket.
 pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<ExitCode> {
     check_fuse()?;
     if !args.directory.is_dir() {
@@ -209,7 +209,7 @@ async fn prepare(connection: &ConnectionArgs, args: &MountArgs, pressure: &Arc<N
     Ok(Mounted::new(tree, content))
 }
 
-/// The endpoints in the order in which they are used, and the keys.
+/// Returns the S3 endpoints in the order in which they are tried, and the credentials.
 fn store(connection: &ConnectionArgs, args: &MountArgs) -> Result<(Endpoints, Credentials)> {
     let keys = std::env::var(ACCESS_KEY_VARIABLE).ok().zip(std::env::var(SECRET_KEY_VARIABLE).ok());
     let ca_pem = connection.ca_file.as_deref().map(read_ca).transpose()?;

@@ -1,4 +1,5 @@
-//! The operations of a mounted bucket, by inode numbers and handles. `file_system` connects them with the kernel.
+//! The operations of a mounted bucket. They identify files by inode numbers and handles. The module `file_system`
+//! translates the kernel's requests into these operations.
 //!
 //! All handles of a file share one `FileContent`, so that they see each other's writes. A file is committed when a
 //! handle is closed, and read again from the store when it is opened. A process that opens a file after another mount
@@ -32,15 +33,15 @@ const DELETED_PREFIX: &str = ".meridian/deleted/";
 const UNLIMITED_BYTES: u64 = 1 << 50;
 /// Maximum length of a file name, in bytes.
 pub const NAME_LENGTH_MAX: usize = 255;
-/// How often idle files are looked for while writers wait for memory.
+/// How often `relieve` checks for idle files while writers wait for buffer memory.
 const RELIEVE_EVERY: Duration = Duration::from_millis(100);
-/// New entries of a directory with this permission bit get its group.
+/// If a directory has this permission bit, new entries inherit the group of the directory.
 const SETGID: u32 = 0o2000;
 /// When a rename replaces an open file, that file is first copied to a reserved key. Above this size it is moved
 /// instead, so other mounts briefly find no file with its name.
 const COPIED_SIZE_MAX: u64 = 1 << 30;
 
-/// A file with handles.
+/// A file that has at least one open handle.
 struct OpenFile {
     content: Arc<FileContent>,
     handles: u32,
@@ -133,7 +134,7 @@ impl Mounted {
         Ok(path_below(&self.path(parent)?, name))
     }
 
-    /// The key of a file, for its locks.
+    /// The object key under which the locks of a file are held. For a deleted file, this is its reserved key.
     fn key(&self, number: u64) -> Result<String, FileError> {
         let deleted = self.open.lock().get(&number).and_then(|file| file.deleted.clone());
         deleted.map_or_else(|| self.tree.key(&self.path(number)?), Ok)
@@ -155,7 +156,8 @@ impl Mounted {
         Node { number, attributes, size, is_deleted: inodes.path(number).is_none() }
     }
 
-    /// The attributes of a new entry of a directory.
+    /// Returns the attributes for a new entry of `parent`. If `parent` has the `SETGID` bit, the entry inherits its
+    /// group, and a subdirectory also inherits the bit.
     fn inherited(&self, parent: u64, mut attributes: FileAttributes) -> FileAttributes {
         if let Some(group) = self.inodes.lock().group(parent) {
             attributes.gid = group;
@@ -171,8 +173,8 @@ impl Mounted {
         self.inodes.lock().note_entries(directory, Some(now_ns));
     }
 
-    /// # Errors
-    /// `LongName`. Objects with longer names can be used, but not created.
+    /// # Errors `LongName` if the name exceeds `NAME_LENGTH_MAX`. An existing object with a longer name can be used,
+    /// but the mount does not create one.
     fn check_new(name: &str) -> Result<(), FileError> {
         if name.len() > NAME_LENGTH_MAX { Err(FileError::LongName) } else { Ok(()) }
     }
@@ -214,7 +216,8 @@ impl Mounted {
         Ok(self.node(number, found.attributes, found.size))
     }
 
-    /// Changes size and attributes. The attributes of a file that is being written are stored with its content.
+    /// Changes size and attributes. If the file has uncommitted writes, the new attributes are stored later, when those
+    /// writes are committed.
     pub async fn change(&self, number: u64, size: Option<u64>, new: NewAttributes) -> Result<Node, FileError> {
         let (opened, now_ns) = (self.opened(number), self.tree.client().now_ns());
         if opened.is_none() && size.is_none() {
@@ -279,9 +282,9 @@ impl Mounted {
 
     /// Opens a file and returns a handle.
     ///
-    /// # Errors
-    /// `Changed` if the kernel has cached another size, because another mount has written the file. The kernel then
-    /// looks the file up and opens it again. Otherwise it would truncate reads and append at the wrong offset.
+    /// # Errors `Changed` if another mount has written the file, so that the size in the kernel's cache is outdated.
+    /// The kernel then looks the file up and opens it again. With the outdated size, the kernel would truncate reads
+    /// and append at the wrong offset.
     pub async fn open(&self, number: u64) -> Result<u64, FileError> {
         let mut shared = self.add_handle(number, None);
         if shared.is_none() {
@@ -321,7 +324,7 @@ impl Mounted {
         None
     }
 
-    /// Returns the file if this was its last handle.
+    /// Removes one handle from a file. Returns the file if that was its last handle.
     fn remove_handle(&self, number: u64) -> Option<OpenFile> {
         let mut open = self.open.lock();
         let file = open.get_mut(&number)?;
@@ -358,8 +361,8 @@ impl Mounted {
                 self.note_entries(parent);
                 let older = self.add_handle(node.number, Some(Arc::new(content)));
                 drop(opening);
-                // An older file with this name may still be open here, after another mount has deleted it. Refresh its
-                // content, which the new handle shares.
+                // Another mount may have deleted an older file with this name while it was still open here. The new
+                // handle then shares the `FileContent` of the older file, so that content must be refreshed.
                 if let Some(older) = older
                     && let Err(error) = self.refresh(node.number, &older).await
                 {
@@ -385,7 +388,7 @@ impl Mounted {
         }
     }
 
-    /// Creates a file with content, such as a link, or an empty one.
+    /// Creates a file without opening it. `content` may be empty. For a symbolic link, it is the target.
     pub async fn make_file(
         &self,
         (parent, name): (u64, &str),
@@ -427,7 +430,8 @@ impl Mounted {
         self.opened(number).ok_or(FileError::NotFound)?.read(offset, length.into()).await
     }
 
-    /// `is_append`: the data is written after the last byte, whatever size the kernel has cached.
+    /// Writes to an open file. With `is_append`, the data is written at the end of the file and not at `offset`,
+    /// because the size that the kernel has cached may be outdated.
     pub async fn write(&self, number: u64, offset: u64, data: &[u8], is_append: bool) -> Result<(), FileError> {
         let content = self.opened(number).ok_or(FileError::NotFound)?;
         if is_append {
@@ -439,7 +443,7 @@ impl Mounted {
         Ok(())
     }
 
-    /// A lock of another process that would prevent this one.
+    /// Returns a lock of another process that conflicts with the requested lock, if there is one.
     pub async fn test_lock(
         &self,
         number: u64,
@@ -450,8 +454,8 @@ impl Mounted {
         self.locks.test(&self.key(number)?, owner, range, kind).await
     }
 
-    /// Acquires a lock, or releases it if `kind` is `None`. `owner`: the lock owner and its process. As on NFS, the
-    /// next holder sees what the previous one has written, in every mount.
+    /// Acquires a lock, or releases it if `kind` is `None`. `owner` is the lock owner and its process id. As on NFS,
+    /// the next holder of the lock sees what the previous holder has written, even in another mount.
     pub async fn set_lock(
         &self,
         number: u64,
@@ -482,7 +486,8 @@ impl Mounted {
         }
     }
 
-    /// A descriptor of the file was closed: commits it, and releases the locks of its owner, as POSIX demands.
+    /// Called when a file descriptor is closed. Commits the file, and releases the locks of `lock_owner`, as POSIX
+    /// requires.
     pub async fn flush(&self, number: u64, lock_owner: u64) -> Result<(), FileError> {
         let committed = self.commit(number).await;
         let range = LockRange { start: 0, end: u64::MAX };
@@ -516,8 +521,8 @@ impl Mounted {
             return Ok(());
         };
         // Programs may continue to use a deleted file that is open, so it moves to a reserved key. `hold` commits the
-        // file first. If that commit fails, the file must still be deleted, so call `hold` again: it does not commit a
-        // file that has failed.
+        // file first. If that commit fails, the file must still be deleted. So call `hold` again: it skips the commit
+        // for a file whose commit has failed.
         let mut file = match content.hold().await {
             Ok(file) => file,
             Err(_) => content.hold().await?,
@@ -544,7 +549,8 @@ impl Mounted {
         file.set_key(key).await;
     }
 
-    /// Marks the file for deletion when its last handle is closed.
+    /// Records the reserved key of a deleted file, so that the object is deleted when the last handle is closed. If the
+    /// file has been closed already, deletes the object now.
     async fn set_deleted(&self, number: u64, key: String) {
         let is_open = match self.open.lock().get_mut(&number) {
             Some(file) => {
@@ -566,8 +572,8 @@ impl Mounted {
         Ok(())
     }
 
-    /// Renames a file or directory. Open files continue under their new keys. An open file that is replaced continues
-    /// under a reserved key.
+    /// Renames a file or directory. Open files remain usable under their new keys. If the rename replaces an open file,
+    /// that file remains usable under a reserved key.
     pub async fn rename(&self, from: (u64, &str), to: (u64, &str), is_new: bool) -> Result<(), FileError> {
         let (old, new) = (self.path_in(from.0, from.1)?, self.path_in(to.0, to.1)?);
         if old == new {
@@ -661,8 +667,9 @@ impl Mounted {
         Ok(listing)
     }
 
-    /// Gives the kernel a reference to the inode of a listed entry; `None` if it was deleted meanwhile. For an entry
-    /// that this mount has changed since the directory was read, the listing is not used.
+    /// Gives the kernel a reference to the inode of a listed entry. If this mount has changed the entry since the
+    /// directory was listed, its attributes are read again from the store. Returns `None` if that read fails, for
+    /// example because the entry was deleted.
     pub async fn entry(&self, listing: &Listing, entry: &Entry) -> Option<Node> {
         let path = path_below(&listing.path, &entry.name);
         let number = self.inodes.lock().number(&path);
@@ -675,7 +682,7 @@ impl Mounted {
         Some(self.known(&path, found))
     }
 
-    /// The number of an entry, if the kernel knows it.
+    /// The inode number of an entry, if the kernel knows it.
     pub fn number_in(&self, listing: &Listing, name: &str) -> Option<u64> {
         self.inodes.lock().number(&path_below(&listing.path, name))
     }
@@ -711,7 +718,7 @@ impl Mounted {
         }
     }
 
-    /// Commits everything, for an unmount. Returns the files that could not be stored.
+    /// Commits all open files before an unmount. Returns the files that could not be stored.
     pub async fn commit_all(&self) -> Vec<(String, FileError)> {
         let numbers: Vec<u64> = self.open.lock().keys().copied().collect();
         let commits = numbers.into_iter().map(|number| async move {

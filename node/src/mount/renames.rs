@@ -10,7 +10,7 @@ pub struct Renames {
     opening: RwLock<()>,
 }
 
-/// Nothing at or below its paths is opened while this exists.
+/// The guard of a running rename. Until it is dropped, no file at or below `paths` is opened.
 pub struct Renaming<'r> {
     renames: &'r Renames,
     paths: [&'r str; 2],
@@ -30,8 +30,8 @@ impl Renames {
         renaming
     }
 
-    /// Waits until a path is not being renamed; `path` returns the current path. No rename begins before the guard is
-    /// dropped.
+    /// Waits until a file is not being renamed, and returns its path and a guard. `path` is called on each attempt to
+    /// get the current path of the file. No rename begins until the guard is dropped.
     pub async fn opening<E>(
         &self,
         path: impl Fn() -> Result<String, E>,
@@ -39,8 +39,8 @@ impl Renames {
         let mut paths = self.paths.subscribe();
         loop {
             let guard = self.opening.read().await;
-            // Read the list before the path. A rename updates the path before it leaves the list, so in the other order
-            // an outdated path could pass the check.
+            // Read the list before the path. A rename first updates the file's path, and then removes its paths from
+            // the list. If we read the path first, an outdated path could pass the check.
             let renamed = paths.borrow_and_update().clone();
             let path = path()?;
             if !renamed.iter().any(|renamed| is_within(&path, renamed)) {

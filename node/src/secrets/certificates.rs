@@ -1,13 +1,13 @@
 //! The certificate of this node: its next key, its files, and when it expires.
 //!
-//! The key is made here and never leaves the node: only its public half is signed by the CA. A renewed identity is one
-//! file in the data directory, because the configuration may be read-only for the node. It overrides the certificate
-//! that was in `node.tls` at the time of the renewal. A newer certificate that the operator puts there overrides the
-//! renewed identity in turn.
+//! The private key is generated here and never leaves the node. The CA signs only the public key. A renewed identity
+//! (CAs, certificate and key) is stored as one file in the data directory, because the configuration may be read-only
+//! for the node. The renewed identity overrides the certificate that was in `node.tls` at the time of the renewal. If
+//! the operator later puts another certificate into `node.tls`, the node uses that certificate instead.
 //!
-//! Invariants: a certificate is used only if it names this node, and its CA was trusted before the change and still is.
-//! So a wrong certificate can't lock the node out. Once a CA that has signed a certificate of this node is removed, it
-//! is never trusted again, even if an old request is replayed.
+//! Invariants: a certificate is used only if it names this node, and if the node trusts its CA both before and after
+//! the change. So a wrong certificate can't lock the node out. Once a CA that has signed a certificate of this node is
+//! removed, it is never trusted again, even if an old request is replayed.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -33,14 +33,15 @@ const FILE: &str = "certificate";
 const FORMAT: u8 = 2;
 /// Maximum number of signing CAs that are remembered; the oldest is forgotten first.
 const SIGNERS_MAX: usize = 64;
-/// The gossip key; its value is in milliseconds since the Unix epoch.
+/// The gossip key under which a node announces when its certificate expires. The value is in milliseconds since the
+/// Unix epoch.
 const EXPIRY_KEY: &str = "certificate_expires_ms";
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The SHA-256 hash of a certificate.
 type Fingerprint = [u8; 32];
 
-/// A renewed identity, all in PEM form. Version 1 of the record has only this.
+/// A renewed identity, all in PEM form. In format version 1, the file contains only this structure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Renewed {
     /// The certificate in `node.tls` that this identity replaces.
@@ -78,15 +79,14 @@ pub struct NodeCertificate {
     identity: Identity,
     /// The authorities that have signed certificates of this node.
     signers: Mutex<Vec<Fingerprint>>,
-    /// The key that was made last and has no certificate yet.
+    /// The most recently generated key, until its certificate is installed.
     next_key: Mutex<Option<KeyPair>>,
 }
 
 impl NodeCertificate {
     /// Reads the identity of the node that is called `server_name`.
     ///
-    /// # Errors
-    /// Those of `Identity::load`; `Pem` for a renewed identity that is damaged.
+    /// # Errors Returns the errors of `Identity::load`, or `Pem` if the file of the renewed identity is damaged.
     pub fn load(tls: &Path, data: &Path, server_name: String) -> Result<Self, IdentityError> {
         let (mut identity, file) = (Identity::load(tls)?, data.join(FILE));
         let configured = identity.certificate_pem();
@@ -109,8 +109,8 @@ impl NodeCertificate {
         &self.identity
     }
 
-    /// Makes a key for the next certificate, and returns its public half. The key is lost if the node stops before it
-    /// gets the certificate.
+    /// Generates a key pair for the next certificate, and returns the public key. The key is lost if the node stops
+    /// before it gets the certificate.
     ///
     /// # Errors
     /// When no key can be made.
@@ -121,8 +121,9 @@ impl NodeCertificate {
         Ok(public)
     }
 
-    /// Trusts these authorities from now on, and uses the certificate unless it is empty. Writes files, so do not call
-    /// it from an asynchronous task.
+    /// Replaces the trusted CAs with `authorities_pem`, and the node's certificate with `certificate_pem`. If
+    /// `certificate_pem` is empty, the node keeps its certificate. Writes files, so do not call it from an asynchronous
+    /// task.
     ///
     /// # Errors
     /// If the authorities or the certificate are not usable or can't be stored. Nothing changes in that case.
@@ -200,7 +201,7 @@ pub fn expiry_of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<u64> 
     members.iter().find(|member| member.node == node)?.values.get(EXPIRY_KEY)?.parse().ok()
 }
 
-/// The certificates of a PEM text, each with its fingerprint.
+/// Splits a PEM text into its certificates, and returns each with its fingerprint.
 fn authorities(pem: &str) -> Result<Vec<(Fingerprint, String)>> {
     const END: &str = "-----END CERTIFICATE-----";
     let blocks = pem.split_inclusive(END).filter(|block| block.ends_with(END));
@@ -211,10 +212,10 @@ fn authorities(pem: &str) -> Result<Vec<(Fingerprint, String)>> {
     certificates.collect()
 }
 
-/// The end of the validity of the first certificate of a PEM text.
+/// Returns when the first certificate in a PEM text expires.
 fn expires_unix_ms(pem: &str) -> Option<u64> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
-    // Certificate, TBSCertificate, then its fields (RFC 5280, section 4.1).
+    // Enter `Certificate` and then `TBSCertificate`, to reach the fields (RFC 5280, section 4.1).
     let mut fields = Der(&certificate).enter()?.enter()?;
     let (tag, _) = fields.next()?;
     // Skip to the validity field. It follows the optional version (tag [0]), the serial number, the algorithm and the
@@ -310,7 +311,7 @@ mod tests {
         assert_eq!(load().identity.certificate_pem(), new);
         assert!(held.install(ca, &new).is_err(), "a key must not be used for a second install");
 
-        // The first CA is retired. A recorded request does not bring it back, also after a restart.
+        // The first CA is retired. A replayed request must not make the node trust it again, even after a restart.
         let both = format!("{ca}{}", other.certificate_pem());
         let key = held.make_key().unwrap();
         let node = "dc-a-1".parse().unwrap();

@@ -4,7 +4,8 @@
 //! The node that performs a step of a rotation calls all other nodes. In addition, every node calls all others when it
 //! starts, and then periodically calls them one at a time. So a node that was down or cut off learns of changes.
 //!
-//! Invariants: a node confirms only what it has stored; a call to one node never delays those to others.
+//! Invariants: a node confirms only what it has stored; when a node calls all others, the calls run concurrently, so a
+//! slow node does not delay the other calls.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -106,8 +107,9 @@ impl SecretExchange {
         self.0.search.get().ok_or_else(|| "it is still starting".to_owned())
     }
 
-    /// The data in each datacenter that is sealed under a version of the cluster key. The first node of the datacenter
-    /// that responds runs the search. Repeat the call until the search is complete.
+    /// Reports which data in each datacenter is sealed under a version of the cluster key. This node searches its own
+    /// datacenter. In each other datacenter, the first node that responds runs the search. Repeat the call until the
+    /// search is complete.
     pub async fn sealed_texts(&self, version: u32) -> BTreeMap<String, Result<SealedTexts, String>> {
         let datacenters = self.0.nodes.read().clone();
         let searches = datacenters.into_iter().map(|datacenter| async move {
@@ -147,7 +149,7 @@ impl SecretExchange {
         })
     }
 
-    /// Learns what has changed while this node was down, from the nodes that respond in time.
+    /// Fetches the versions that changed while this node was down. Waits at most `START_WAIT_MAX` for the other nodes.
     pub async fn catch_up(&self) {
         self.0.keeper.cluster_keys().set_may_be_outdated(self.nodes().len() > 1);
         let _ = tokio::time::timeout(START_WAIT_MAX, self.exchange_all()).await;
@@ -194,7 +196,7 @@ impl SecretExchange {
         .await
     }
 
-    /// Makes keys for the next certificates of some nodes; returns the public ones.
+    /// Has each of the given nodes generate a key pair for its next certificate. Returns the public keys.
     pub async fn next_keys(&self, places: Vec<NodePlace>) -> Responses<Vec<u8>> {
         self.each(places, |exchange, datacenter, node, is_own| async move {
             if is_own {
@@ -208,7 +210,8 @@ impl SecretExchange {
         .await
     }
 
-    /// Replaces the authorities of some nodes, and their certificates where one is given.
+    /// Replaces the trusted CAs of each node in `certificates`. Also replaces the node's certificate, unless its value
+    /// in `certificates` is empty.
     pub async fn install(&self, authorities_pem: &str, certificates: &BTreeMap<NodePlace, String>) -> Responses<()> {
         self.each(certificates.keys().cloned().collect(), |exchange, datacenter, node, is_own| {
             let authorities_pem = authorities_pem.to_owned();
@@ -227,7 +230,7 @@ impl SecretExchange {
         .await
     }
 
-    /// All nodes; the flag marks this one.
+    /// All nodes of the cluster. The flag is true for the local node.
     fn nodes(&self) -> Vec<(Datacenter, Member, bool)> {
         let local = &self.0.local;
         let is_own = |datacenter: &Datacenter, node: NodeId| (datacenter.id, node) == (local.datacenter, local.node);
@@ -242,7 +245,7 @@ impl SecretExchange {
         self.nodes().iter().map(|(datacenter, node, _)| place(datacenter, node)).collect()
     }
 
-    /// Sends a request to each of these nodes, to all at once.
+    /// Sends a request to each of these nodes concurrently.
     async fn each<T, F: Future<Output = Result<T, String>>>(
         &self,
         places: Vec<NodePlace>,
@@ -312,7 +315,7 @@ impl SecretExchange {
         self.0.certificate.expires_unix_ms()
     }
 
-    /// The caller must be the node that its certificate names.
+    /// Checks that the node named in the request matches the TLS certificate of the connection.
     #[allow(clippy::result_large_err, reason = "tonic's status is as large as it is")]
     fn check(&self, shown: &PeerCertificates, caller: Option<&Caller>) -> Result<(), Status> {
         let peer = self.0.local.check(caller)?;

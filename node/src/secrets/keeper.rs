@@ -1,4 +1,4 @@
-//! The versions of all secrets on this node: stored in the data directory, and passed to the components that use them.
+//! Stores the versions of all secrets in this node's data directory, and passes them to the components that use them.
 //! The first version of each secret is in `secrets.toml`, which only the operator changes.
 //!
 //! Invariant: a new version is durable before anything uses it, and before this node reports that it has it.
@@ -46,8 +46,7 @@ struct Inner {
 }
 
 impl SecretKeeper {
-    /// # Errors
-    /// When one of the secrets is not valid, or those on the disk are damaged.
+    /// # Errors If a secret is not valid, or the file of versions in the data directory is damaged.
     pub fn new(config: &NodeConfig) -> Result<Self> {
         let (first, file) = (config.secrets.clone(), config.data.join(FILE));
         let versions = match std::fs::read(&file) {
@@ -81,7 +80,7 @@ impl SecretKeeper {
         self.0.gossip_keys.clone()
     }
 
-    /// The access keys of the administrator, also those that have ended.
+    /// The access keys of the administrator, including those that have expired.
     pub fn admin_keys(&self) -> Arc<[AdminKey]> {
         Arc::clone(&self.0.admin_keys.read())
     }

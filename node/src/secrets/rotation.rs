@@ -1,7 +1,7 @@
 //! The steps of `meridian secrets rotate` on the node that receives the request, and the listing of all versions.
 //!
-//! The command decides when to run the next step. It decides from the listing, which shows the nodes that have a
-//! version and the nodes that use it. An interrupted rotation is therefore continued by the same command.
+//! The command decides when to run the next step. It uses only the listing, which shows the nodes that have a version
+//! and the nodes that use it. So running the command again continues an interrupted rotation.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ use crate::init::random;
 use crate::secrets::exchange::{NodeState, Responses, SecretExchange};
 use crate::secrets::versions::{RotatedSecret, Versions};
 
-/// The context with which the report of a step is sealed. The command needs the same one to open it.
+/// The context string with which the report of a step is sealed (encrypted). The command needs the same string to
+/// decrypt the report.
 pub const REPORT_CONTEXT: &str = "secrets";
 /// The lowest feature level at which nodes support versions of secrets.
 const LEVEL: FeatureLevel = FeatureLevel(2);
@@ -28,7 +29,7 @@ const LEVEL: FeatureLevel = FeatureLevel(2);
 const SWITCH_MS_MAX: u64 = 60_000;
 const KINDS: [SecretKind; 3] = [SecretKind::ClusterKey, SecretKind::Gossip, SecretKind::Admin];
 
-/// Every version, and which nodes have it and use it.
+/// Lists every version of every secret, and reports which nodes do not have it or do not use it yet.
 pub async fn list(exchange: &SecretExchange) -> SecretsListing {
     let responses = exchange.exchange_all().await;
     let (own, now) = (exchange.keeper().versions(), SystemClock::new().wall().unix_ms());
@@ -81,8 +82,7 @@ fn version_listing(
 /// Performs a step. `level` is the feature level that all datacenters support, and `write_ms_max` is the longest time
 /// that a write takes.
 ///
-/// # Errors
-/// Why the step is refused.
+/// # Errors If the step is refused. The error explains why.
 pub async fn change(
     exchange: &SecretExchange,
     (level, write_ms_max): (FeatureLevel, u64),
@@ -137,8 +137,8 @@ pub async fn change(
     Ok(SealedReport { sealed: hex::encode(sealed) })
 }
 
-/// Reuses a pending version, or creates one. Pending keys of the administrator are never reused, because the person who
-/// is being locked out may have created them.
+/// Creates a new version, or reuses a pending one (created but not yet in use). A pending key of the administrator is
+/// never reused: the rotation may be meant to lock out a person, and that person may have created the key.
 async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepReport> {
     // Query the other nodes first, because one of them may have a pending version.
     exchange.exchange_all().await;
@@ -163,7 +163,8 @@ async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepRepor
     Ok(StepReport { version: Some(format!("{version:08x}")), admin, ..StepReport::default() })
 }
 
-/// Removes the oldest version of the cluster key if nothing is sealed under it, and otherwise reports what is sealed.
+/// Removes the oldest version of the cluster key if nothing is sealed under it, and otherwise reports the data that is
+/// still sealed under it.
 async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool) -> Result<StepReport> {
     let responses = exchange.exchange_all().await;
     let oldest = exchange.keeper().versions().oldest_cluster_key();
@@ -197,16 +198,17 @@ async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool
     Ok(StepReport { version: Some(format!("{version:08x}")), sealed, ..StepReport::default() })
 }
 
-/// The nodes that may encrypt under a version, because they use it or do not respond. A node that was stopped during
-/// the rotation starts with the old key, until it reaches another node.
+/// The nodes that may still encrypt under `version`: those that use it, and those that do not respond. A node that was
+/// stopped during the rotation uses the old key after its start, until it reaches another node.
 fn may_seal_under(responses: &Responses<NodeState>, version: u32) -> Vec<String> {
     let uses_another = |state: &NodeState| state.versions.in_use(SecretKind::ClusterKey) != version;
     let behind = responses.iter().filter(|(_, response)| !response.as_ref().is_ok_and(uses_another));
     behind.map(|(place, _)| place.node.clone()).collect()
 }
 
-/// Why a version that was replaced at this time can't be retired yet: writes that began under it may still be in
-/// flight, and sessions are valid for some time.
+/// Returns the reason why a version that was replaced at `replaced_unix_ms` can't be retired yet, or `None` if it can.
+/// Writes that began under the version may still be in flight, and temporary credentials that were issued under it may
+/// still be valid.
 fn too_early(replaced_unix_ms: u64, now_unix_ms: u64, write_ms_max: u64, end_sessions: bool) -> Option<String> {
     let replaced_for_ms = now_unix_ms.saturating_sub(replaced_unix_ms);
     let writes_left_ms = (write_ms_max + SWITCH_MS_MAX).saturating_sub(replaced_for_ms);

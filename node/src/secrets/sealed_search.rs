@@ -1,8 +1,9 @@
 //! Searches this datacenter for data that is sealed under a version of the cluster key, before that version is retired.
 //!
-//! One node searches all partitions, one after the other, because the search reads every row. The caller repeats its
-//! request until the search is complete. Nothing new is sealed under a version that was replaced, so an empty result
-//! stays true and is kept longer. Any other result expires soon, and the next request starts a new search.
+//! One node searches all partitions. It searches one at a time to limit the load, because the search reads every row.
+//! The caller repeats its request until the search is complete. Nothing new is sealed under a version that was
+//! replaced, so an empty result stays true and is kept longer. Any other result expires soon, and the next request
+//! starts a new search.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,9 +17,11 @@ use tokio::time::Instant;
 
 /// A non-empty result is returned for this long. The next request begins another search.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(5);
-/// An empty result is kept for this long after the last request: the searches of other datacenters may take longer.
+/// An empty result is kept for this long after the last request, because the searches of other datacenters may take
+/// longer.
 const EMPTY_RESULT_KEPT: Duration = Duration::from_secs(30);
-/// The pause after each partition, as a multiple of the time that its search took. It leaves the disk to clients.
+/// The pause after each partition, as a multiple of the time that its search took. The pause leaves disk bandwidth for
+/// client requests.
 const REST_FACTOR: u32 = 1;
 
 /// Runs at most one search in the background and keeps its result. Clones share their state.
@@ -60,11 +63,10 @@ impl SealedSearch {
         &self.objects
     }
 
-    /// The progress and the results of the search for this version. Starts a search if none is running, and ends a
-    /// search for another version.
+    /// Returns the progress and the results of the search for this version. Starts the search if necessary, and cancels
+    /// any search for another version.
     ///
-    /// # Errors
-    /// Why the last search failed. The next request begins another one.
+    /// # Errors Returns the error if the last search failed. The next request starts a new search.
     pub fn progress(&self, version: u32) -> Result<SealedTexts, String> {
         let access_keys = self.objects.access_keys_under(version).map_err(|error| error.to_string())?;
         let mut running = self.running.lock();

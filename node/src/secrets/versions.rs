@@ -1,15 +1,16 @@
-//! Which versions of a secret exist, and which one is in use: a set that every node merges with the sets of other
+//! The set of versions of each secret, and which version is in use. Every node merges its set with the sets of other
 //! nodes.
 //!
-//! A version goes through `new` (nodes get it), `used` (new ciphertexts refer to it) and `ended` (after a rotation that
-//! expires older versions). Version 0 is the secret that `meridian init` made; it has an entry here only after it has
-//! ended. Other versions have random numbers, because two datacenters may rotate at the same time.
+//! A version has three stages. While it is `new`, it is distributed to the nodes. While it is `used`, new ciphertexts
+//! refer to it. It is `ended` when a later rotation has expired it. Version 0 is the secret that `meridian init` made;
+//! it has an entry here only after it has ended. Other versions have random numbers, because two datacenters may rotate
+//! at the same time.
 //!
 //! A cluster key ends when it is retired. Only the derived key that verifies blob ids is then kept.
 //!
 //! This module does no I/O. Invariants: merging is commutative and idempotent, so that the order of messages does not
-//! matter. A version never gets another value. The version in use never ends, even if two rotations run at the same
-//! time.
+//! matter. The secret of a version is never replaced with a different secret. The version in use never ends, even if
+//! two rotations run at the same time.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,7 +40,7 @@ pub struct RotatedSecret {
 }
 
 impl RotatedSecret {
-    /// Removes the cluster key if it was retired, except for the part that verifies blob ids.
+    /// If this is a retired cluster key, replaces its value with the derived key that only verifies blob ids.
     fn reduce(&mut self) {
         let is_retired = self.kind == SecretKind::ClusterKey && self.ends_unix_ms.is_some();
         if is_retired && let Ok(key) = ClusterKey::from_hex(&self.value) {
@@ -81,8 +82,7 @@ impl Versions {
         encode_record(RecordKind::Secrets, FORMAT, &self.0.values().collect::<Vec<_>>())
     }
 
-    /// # Errors
-    /// When the bytes are damaged or of a newer release.
+    /// # Errors If the bytes are damaged, or were written by a newer release.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         Ok(decode_record::<Vec<RotatedSecret>>(RecordKind::Secrets, FORMAT, bytes)?.into_iter().collect())
     }
@@ -115,12 +115,12 @@ impl Versions {
         self.0.get(&(kind, version))
     }
 
-    /// All versions of a secret but the first one.
+    /// All versions of a secret except version 0.
     pub fn later(&self, kind: SecretKind) -> impl Iterator<Item = &RotatedSecret> {
         self.0.values().filter(move |secret| secret.kind == kind && secret.version != 0)
     }
 
-    /// The version that came into use last; 0 before there is another one.
+    /// The version that was most recently put into use. Returns 0 if the secret was never rotated.
     pub fn in_use(&self, kind: SecretKind) -> u32 {
         let used = self.later(kind).filter_map(|secret| Some((secret.used_since_unix_ms?, secret.version)));
         used.max().map_or(0, |(_, version)| version)
@@ -154,7 +154,8 @@ impl Versions {
         kept.filter_map(|version| Some((version, self.replaced_unix_ms(KIND, version)?))).min_by_key(|(_, at)| *at)
     }
 
-    /// Retires a version of the cluster key under which nothing is sealed any more. The one in use stays.
+    /// Retires a version of the cluster key under which nothing is sealed any more. Does nothing if the version is in
+    /// use.
     pub fn retire_cluster_key(&mut self, version: u32, now_unix_ms: u64) {
         const KIND: SecretKind = SecretKind::ClusterKey;
         if version == self.in_use(KIND) {
@@ -234,7 +235,7 @@ mod tests {
         let expected = format!("{BLOB_IDS}{}", ClusterKey::new([1; 32]).blob_id_key().to_hex());
         assert_eq!(versions.get(KEY, 1).unwrap().value, expected);
         assert_eq!(versions.get(KEY, 2).unwrap().value, key(2).value, "the key in use was retired");
-        // A node that was down does not bring the version back.
+        // A merge with a node that missed the retirement must not restore the retired key.
         let (mut left, mut right) = (versions.clone(), other.clone());
         assert!(!left.merge(other) && right.merge(versions.clone()));
         assert_eq!((&left, &right), (&versions, &versions));

@@ -1,4 +1,4 @@
-//! Last phase of a node's start: object operations, their background work, and the ports for clients.
+//! Last phase of a node's start. It starts the object operations, their background work, and the ports for clients.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

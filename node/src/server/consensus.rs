@@ -1,9 +1,10 @@
 //! Second phase of a node's start: it joins the raft groups of its datacenter. It also starts gossip and volume
 //! replication, because the control group needs them.
 //!
-//! Invariants: before the node stamps, votes or appends, it queries its peers for their time and for the last boot of
-//! this node that they recorded (rollback-detected, stamps-below-durable-bound). A node whose disk was restored from an
-//! older state switches to new volumes and a new incarnation of its logs (a *renewal*) before it serves any client.
+//! Invariants: before the node issues a timestamp, votes or appends to a log, it queries its peers. They report their
+//! current time, and the last boot of this node that they have recorded (rollback-detected,
+//! stamps-below-durable-bound). A node whose disk was restored from an older state switches to new volumes and a new
+//! incarnation of its logs (a *renewal*) before it serves any client.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,11 +43,12 @@ use crate::server::tasks::Tasks;
 
 /// How long a node waits for all partitions to begin a new incarnation of their logs.
 const RENEWAL_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How often a node checks whether its clock and its disk are fit for leading, and how long they may be unfit before
+/// How often a node checks whether its clock and its disk allow it to lead raft groups. If they do not for `UNFIT_MIN`,
 /// the node transfers its leaderships.
 const LEAD_LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const UNFIT_MIN: Duration = Duration::from_secs(3);
-/// The longest time that a control command waits for its outcome, and that a single node waits to become leader.
+/// How long a control command waits for its outcome. In a datacenter of one node, this is also how long the starting
+/// node waits to become leader.
 const CONTROL_WAIT_MS_MAX: u64 = 20_000;
 /// How long a starting node waits for a quorum. The wait is long because the nodes may be started one by one.
 pub const JOIN_WAIT_MS_MAX: u64 = 15 * 60_000;
@@ -58,7 +60,7 @@ pub(super) struct Consensus {
     pub replicas: Replicas,
     pub meta: Meta,
     pub control: Control,
-    /// The bulk port passes requests that other datacenters forward to this handler.
+    /// Handles the requests that other datacenters forward to this node. They arrive on the bulk port.
     pub forwarded: ForwardedRequests,
     pub secrets: SecretExchange,
     map: ClusterMap,
@@ -67,7 +69,7 @@ pub(super) struct Consensus {
 }
 
 impl Consensus {
-    /// Returns once the node has joined, with what the next phase needs.
+    /// Waits until the node has joined its raft groups. Also returns the parts that the replication phase needs.
     pub async fn start(
         config: &NodeConfig,
         mut identity: Identity,
@@ -156,7 +158,7 @@ impl Consensus {
         control.apply_plan(&plan);
         meta.apply_plan(&plan);
         if let Some(renewal) = renewal {
-            // Other nodes may still be starting, and lead some of the partitions.
+            // With several nodes, wait longer: some partitions may be led by other nodes that are still starting.
             let wait = if map.started().len() > 1 { Duration::from_millis(JOIN_WAIT_MS_MAX) } else { RENEWAL_WAIT_MAX };
             let raised = meta.raise_incarnation(renewal.incarnation(), wait).await;
             raised.context("start a new incarnation of the log")?;
@@ -186,7 +188,8 @@ impl Consensus {
 }
 
 /// Transfers this node's leaderships to other nodes while its clock can't be trusted or its disk is full. Such a node
-/// is unfit because a leader stamps the writes of its groups, and refuses those for which its disk has no room.
+/// must not lead, because a leader assigns the timestamps of its groups' writes, and refuses a write if its own disk
+/// has no room for it.
 async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<DiskRoom>) {
     let mut unfit_since = None;
     loop {
@@ -196,7 +199,8 @@ async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<
             host.set_takes_leads(true);
             continue;
         }
-        // A clock step that peers confirm within seconds needs no change of leaders.
+        // Wait for `UNFIT_MIN` first. If the clock has jumped and peers confirm the new time within seconds, the
+        // leaders need not change.
         if unfit_since.get_or_insert_with(Instant::now).elapsed() >= UNFIT_MIN || !host.takes_leads() {
             host.set_takes_leads(false);
             host.hand_over().await;

@@ -1,8 +1,8 @@
-//! Plans the raft groups of the datacenter, at the leader of its control group: which nodes vote in which group after
-//! nodes are added, are lost or leave.
+//! Decides which nodes vote in which raft group of the datacenter, after nodes are added, are lost or leave. The leader
+//! of the control group makes this plan.
 //!
-//! Each plan changes a few groups by one node, is committed, and is carried out by the groups' leaders. The next plan
-//! follows when they are done. A new leader continues from the committed plan.
+//! Each plan changes a few groups by one node. The plan is committed first, and the leaders of these groups then carry
+//! it out. The next plan is made when they have finished. A new leader continues from the committed plan.
 //!
 //! Invariants: only the leader plans; a plan is committed before any group changes (`steps-name-their-plan`).
 
@@ -16,7 +16,7 @@ const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks and updates the plan periodically, until the node stops.
 pub(super) async fn plan(control: Control, meta: Meta) {
-    // The version of the map whose groups need no change.
+    // The latest version of the cluster map for which the groups were found to need no change.
     let mut settled = 0;
     loop {
         tokio::time::sleep(PLAN_INTERVAL).await;

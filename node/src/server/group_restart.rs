@@ -1,10 +1,10 @@
-//! Restarts the raft groups of a datacenter from its only surviving node (`explicit-restart`). The node is stopped
-//! during the restart.
+//! Restarts the raft groups of a datacenter from its only surviving node (`explicit-restart`). The node's server
+//! process must not be running during the restart.
 //!
 //! 1. The other datacenters report how much they have of this datacenter's logs and volumes, and of their own logs.
 //!    If one can't be reached, the operator decides whether to continue without it. The command fails if this node
 //!    needs log entries that no datacenter has any more.
-//! 2. One write batch makes this node the only member of every group and gives up the lost nodes.
+//! 2. One write batch makes this node the only member of every group and marks the other nodes as lost.
 //! 3. Each partition fetches the entries that only other datacenters have.
 //!
 //! Invariants: nothing changes before the first step has ended; the node does not start until the last step has ended.
@@ -62,7 +62,7 @@ pub struct RestartReport {
     pub node: String,
     pub dry_run: bool,
     pub partitions: Vec<PartitionReport>,
-    /// Volumes without a copy in this datacenter.
+    /// The volumes that have no copy left in this datacenter.
     pub volumes: Vec<VolumeReport>,
     /// Other datacenters have everything that was written to `volumes` up to this time; `None` if `volumes` is empty.
     pub bytes_until_ms: Option<u64>,
@@ -76,7 +76,7 @@ pub struct PartitionReport {
     pub partition: String,
     /// The number of changes that were missing on this node and are recovered from other datacenters.
     pub returned: u64,
-    /// Every change made up to this time is present, in milliseconds since the Unix epoch.
+    /// Every change made up to this time is present. The time is in milliseconds since the Unix epoch.
     pub complete_until_ms: u64,
 }
 
@@ -92,8 +92,7 @@ pub struct VolumeReport {
 
 /// Refuses to start a node on which a restart of the groups was interrupted.
 ///
-/// # Errors
-/// An error that explains how to continue.
+/// # Errors `UsageError` if the restart is unfinished. The message explains how to continue.
 pub(super) fn check_finished(data: &Path) -> Result<()> {
     if data.join(UNFINISHED).exists() {
         bail!(UsageError("`meridian repair restart-groups` did not end on this node; run it again first".to_owned()));
@@ -101,7 +100,7 @@ pub(super) fn check_finished(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Restarts the groups, or reports what would be lost.
+/// Restarts the groups. In a dry run, only reports what would be lost.
 ///
 /// # Errors
 /// `UsageError` if another node of this datacenter is not named as lost, or still responds. Also fails if another
@@ -163,7 +162,7 @@ impl<'a> Restart<'a> {
         let mut missing: BTreeMap<PartitionId, u64> = BTreeMap::new();
         let (mut kept, mut longer) = (BTreeMap::new(), Vec::new());
         for (datacenter, name) in &peers_to_query {
-            // One partition at a time, because a response for many partitions is truncated.
+            // Query one partition at a time, because a response for many partitions would be truncated.
             for (partition, head) in &before {
                 let heads = BTreeMap::from([(*partition, *head)]);
                 for log in self.behind(&logs, (*datacenter, name.as_str()), &heads).await? {
@@ -246,7 +245,7 @@ impl<'a> Restart<'a> {
         Ok(())
     }
 
-    /// The datacenters that have to respond.
+    /// The datacenters that must respond: all other datacenters, except those in `without`.
     fn peers_to_query(&self, logs: &OwnLogs, without: &[String]) -> Result<Vec<(DatacenterId, String)>> {
         let all: Vec<(DatacenterId, String)> = logs.datacenters().map(|(id, name)| (id, name.to_string())).collect();
         if let Some(unknown) = without.iter().find(|name| !all.iter().any(|(_, known)| known == *name)) {
@@ -320,7 +319,8 @@ impl<'a> Restart<'a> {
         Ok(restarted)
     }
 
-    /// Pulls the entries that only other datacenters have, until none has any more. Returns where the logs end then.
+    /// Fetches the entries of this datacenter's logs that only other datacenters have. Repeats until no datacenter
+    /// returns a new entry. Returns the new end of each log.
     async fn take_back(
         &self,
         logs: &OwnLogs,
@@ -378,7 +378,7 @@ impl<'a> Restart<'a> {
 struct LongerLog {
     origin: DatacenterId,
     partition: PartitionId,
-    /// The name of the datacenter that has more.
+    /// The name of the datacenter that has applied more entries.
     holder: String,
     /// Whether `holder` has already trimmed the entries that this node needs next.
     is_trimmed: bool,
@@ -420,8 +420,9 @@ fn check_continued(logs: &[LongerLog]) -> Result<()> {
     )
 }
 
-/// Calls `apply` with the state of a group after its whole log is applied. If `into` is given, its batch receives the
-/// changes of `apply`, and makes its node the only member of the group. Otherwise nothing changes.
+/// Calls `apply` with the state of a group after its whole log is applied. If `into` is `Some((node, batch))`, the
+/// changes of `apply` are added to `batch`, together with the writes that make `node` the only member of the group.
+/// Otherwise the changes are discarded.
 fn change<T>(
     store: &Store,
     group: GroupId,
@@ -440,7 +441,7 @@ fn change<T>(
     Ok(applied)
 }
 
-/// Retries a request for a limited time.
+/// Retries a failed request for up to `RESPONSE_WAIT_MAX`.
 async fn patiently<T>(try_once: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
     let until = Instant::now() + RESPONSE_WAIT_MAX;
     loop {
@@ -512,7 +513,7 @@ mod tests {
             log(1, first, "dc-b", true),
             log(1, second, "dc-b", false),
             log(2, PartitionId::CATALOG, "dc-b", true),
-            // The origin differs from that of the log that dc-b supplies, so this is a gap.
+            // dc-b supplies this partition only for origin 1. This log has origin 3, so it has a gap.
             log(3, second, "dc-c", true),
         ];
         let refusal = check_continued(&trimmed).unwrap_err().to_string();

@@ -1,6 +1,6 @@
 //! Joins a new datacenter to a running cluster (`meridian dc add`). The new datacenter copies the metadata of the other
-//! datacenters, and becomes a member when the copy is complete. A datacenter that was founded again after all of its
-//! disks were lost begins in the same way.
+//! datacenters, and becomes a member when the copy is complete. A datacenter that is started again with empty disks,
+//! after all of its disks were lost, copies the metadata in the same way.
 //!
 //! Replication performs the copy itself. Invariants: no client is served until the partitions are durably marked as
 //! incomplete; the datacenter becomes a member only when every partition has been copied.
@@ -19,7 +19,8 @@ const BEGIN_PAUSE: Duration = Duration::from_millis(500);
 /// How often a node checks whether the copy is complete.
 const COMPLETE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts the full copy if this datacenter is new or has lost its disks. Returns once the start is committed.
+/// Starts the full copy if this datacenter is new or has lost its disks. Returns once the start of the copy is
+/// committed.
 ///
 /// # Errors
 /// When a group has no leader for `JOIN_WAIT_MS_MAX`.

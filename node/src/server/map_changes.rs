@@ -26,7 +26,7 @@ use crate::links::DatacenterLinks;
 use crate::secrets::SecretExchange;
 use crate::server::replication::{peer_datacenter, peer_node};
 
-/// How often a node checks whether the catalog names other datacenters.
+/// How often a node checks the catalog for changes to the list of datacenters.
 const CATALOG_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The components of this node that must be updated when the cluster map changes.
@@ -66,8 +66,8 @@ impl MapChanges {
         }
     }
 
-    /// Adopts the catalog's rows of the datacenters, if the catalog has applied anything since `applied`. Returns
-    /// whether any row is new.
+    /// Updates the map from the datacenter rows in the catalog. `applied` is the catalog's applied index at the
+    /// previous call. If that index has not changed, the rows are not read. Returns whether any row is new.
     fn learn_datacenters(&mut self, applied: &mut Option<u64>) -> bool {
         let now = self.meta.applied(PartitionId::CATALOG).ok();
         if now.is_none() || now == *applied {

@@ -23,7 +23,8 @@ use crate::server::tasks::Tasks;
 /// All rows and needles are compared with another datacenter within this time.
 const COMPARISON_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
-/// The parts that the previous phase has prepared, and already used to query peers.
+/// The parts of replication that the consensus phase creates. That phase needs some of them to exchange boot checks
+/// with peers.
 pub(super) struct ReplicationParts {
     pub config: ReplicationConfig,
     pub service: ReplicationService,
@@ -59,8 +60,9 @@ impl ReplicationParts {
     }
 }
 
-/// A peer may report after the start that this node's disk went back in time. This task records that, so that the next
-/// start renews volumes and logs (rollback-detected).
+/// After the node has started, a peer may report that the node's disk was restored from an older copy. This task
+/// records the report, so that the next start switches to new volumes and a new incarnation of the logs
+/// (rollback-detected).
 async fn mark_rollback(replication: Replication, identity: Arc<Mutex<Identity>>) {
     let remembered = replication.disk_went_back().await;
     let marked = tokio::task::spawn_blocking(move || identity.lock().went_back(remembered)).await;

@@ -1,4 +1,4 @@
-//! First phase of a node's start: its clock, its store and its volumes are opened, and repaired after a crash.
+//! First phase of a node's start. It opens the node's clock, store and volumes, and repairs them after a crash.
 
 use std::sync::Arc;
 

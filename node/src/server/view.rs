@@ -33,7 +33,7 @@ use crate::usage_figures;
 
 /// If reading the usage of all buckets takes at most this long, no pause follows.
 const USAGE_READ_SHORT: Duration = Duration::from_millis(50);
-/// The pause after a longer read, as a multiple of the time above `USAGE_READ_SHORT`.
+/// After a longer read, the pause is this factor times the amount by which the read exceeded `USAGE_READ_SHORT`.
 const USAGE_PAUSE_FACTOR: u32 = 20;
 
 /// What the REST port reports of this node.
@@ -57,7 +57,8 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Advice for the operator when a raft group can't make progress because most of its members are silent.
+    /// Returns advice for the operator if a raft group has no quorum, because gossip reports at least half of its
+    /// members as not live.
     fn lost_majority(&self) -> Option<String> {
         let map = self.control.map()?;
         let live: BTreeSet<NodeId> = self.gossip.live().iter().map(|member| member.node).collect();
@@ -82,8 +83,8 @@ impl View {
     }
 
     /// Updates the usage of buckets in `/metrics`. With many buckets that takes long, and any client may read
-    /// `/metrics`. So only one request at a time updates the usage, with pauses, and other requests get the last
-    /// values.
+    /// `/metrics`. So only one request at a time updates the usage, and a slow update is followed by a pause. Requests
+    /// that arrive during an update or a pause get the previous values.
     fn show_usage(&self) {
         let Some(mut due) = self.usage_due.try_lock() else { return };
         let begun = Instant::now();

@@ -2,7 +2,8 @@
 //!
 //! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing. A batch must not
 //! be kept across the installation of a snapshot into its group, because its keys already contain the group's old
-//! prefix. The single owner of the group's state both writes batches and installs snapshots, so it can ensure this.
+//! prefix. Each group's state has a single owner, which both writes batches and installs snapshots. That owner must
+//! ensure this.
 
 use meridian_index::kv::WriteSet;
 use rocksdb::WriteBatch;
@@ -39,7 +40,8 @@ impl Writes {
     }
 }
 
-/// An atomic write to any groups and columns. Made by `Store::batch`, written by `Store::write`.
+/// An atomic write, which may span several groups and both columns. `Store::batch` creates it, and `Store::write`
+/// writes it.
 pub struct Batch<'s> {
     engine: &'s Engine,
     pub(crate) writes: Writes,

@@ -8,9 +8,10 @@
 //!
 //! This is only a cache: it is lost with the process, and limited to `RANGES_MAX` ranges for each group.
 //!
-//! Invariants: while the lock of `groups` is free, no range contains a visible row. Therefore a row leaves its range
-//! before it becomes visible, a deleted row joins a range only after the deletion is visible, and a view takes its
-//! snapshot together with the ranges. The rows of a group are written by one thread at a time.
+//! Invariants: while the lock of `groups` is free, no range contains a visible row. Three rules ensure this. The key of
+//! a new row is removed from its range before the row becomes visible. The key of a deleted row is added to a range
+//! only after the deletion is visible. A view takes its snapshot and its ranges under the same lock. The rows of a
+//! group are written by one thread at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ const WRITES_WAIT_MAX: Duration = Duration::from_millis(20);
 
 type Prefix = [u8; 4];
 
-/// The keys from `start` to before `end`.
+/// The keys in `[start, end)`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EmptyRange {
     pub(crate) start: Arc<[u8]>,
@@ -91,7 +92,7 @@ impl EmptyRanges {
         }
     }
 
-    /// Whether `range` is new, and would be kept.
+    /// Whether `range` is worth recording: no known range covers it, and it would not be evicted at once.
     pub(crate) fn needs(&self, range: &EmptyRange) -> bool {
         let is_known =
             self.next(&range.start).is_some_and(|known| known.start <= range.start && range.end <= known.end);
@@ -155,7 +156,7 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// Takes a snapshot, and the ranges that are empty in it.
+    /// Calls `snapshot` under the lock. Returns its result, and the ranges that are empty in that snapshot.
     pub(crate) fn pin<T>(&self, prefix: Prefix, snapshot: impl FnOnce() -> T) -> (T, Arc<EmptyRanges>) {
         let groups = self.groups.read();
         let ranges = groups.get(&prefix).map_or(&self.none, |group| &group.ranges).clone();

@@ -4,8 +4,8 @@
 //! a peer is written to the unused slot, and becomes the state when the slot row flips. The slot is the top bit of the
 //! key's prefix.
 //!
-//! Invariants: slot row and slot map change under the write lock of `slots`, and a view takes its RocksDB snapshot
-//! under the read lock, so that a view sees one whole state. A store that has failed stays failed
+//! Invariants: the slot row and its copy in memory (`slots`) change under the write lock of `slots`, and a view takes
+//! its RocksDB snapshot under the read lock, so that a view sees one whole state. A store that has failed stays failed
 //! (failed-sync-is-final).
 
 use std::collections::HashMap;
@@ -119,7 +119,7 @@ impl Engine {
         self.slots.read().get(&group).copied().unwrap_or(Slot::First)
     }
 
-    /// Runs `pin` while no slot can flip.
+    /// Calls `pin` with the group's current slot. No group can switch slots until `pin` returns.
     pub(crate) fn with_slot<T>(&self, group: GroupId, pin: impl FnOnce(Slot) -> T) -> T {
         let slots = self.slots.read();
         pin(slots.get(&group).copied().unwrap_or(Slot::First))
@@ -130,7 +130,8 @@ impl Engine {
         Ok(found.map_err(StoreError::rocks("read a row"))?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// Writes without a sync. An error fails the store, because the contents of the WAL are then unknown.
+    /// Writes without a sync. An error puts the store into the failed state, because the contents of the WAL are then
+    /// unknown.
     pub(crate) fn write(&self, writes: Writes) -> Result<(), StoreError> {
         self.check()?;
         let Writes { batch, changes } = writes;
@@ -189,7 +190,7 @@ impl Engine {
         StoreError::Failed { reason }
     }
 
-    /// Makes `slot` the group's state, drops the rows of the other one, and writes `writes`: all in one batch.
+    /// In one atomic batch, makes `slot` the group's state, deletes the rows of the other slot, and applies `writes`.
     pub(crate) fn flip(&self, group: GroupId, slot: Slot, mut writes: Writes) -> Result<(), StoreError> {
         let mut slots = self.slots.write();
         writes.batch.put(slot_row(group), [SLOT_ROW_VERSION, slot as u8]);

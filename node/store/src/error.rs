@@ -1,4 +1,4 @@
-//! Why the store refuses or fails.
+//! The errors of the store.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,8 +13,8 @@ pub enum StoreError {
     Rocks { action: &'static str, source: rocksdb::Error },
     #[error("{action} {}: {source}", .path.display())]
     File { action: &'static str, path: PathBuf, source: Arc<io::Error> },
-    /// Bytes that had been synced no longer read back (cut-torn-tail-only). The node must not vote with the remaining
-    /// data.
+    /// Bytes that had been synced are now missing or corrupt (cut-torn-tail-only). The node must not vote with the
+    /// remaining data.
     #[error("write-ahead log {} is damaged at byte {offset}: {reason}", .path.display())]
     WalDamaged { path: PathBuf, offset: u64, reason: String },
     /// A write or a sync failed earlier; nothing is acknowledged until the store is opened again

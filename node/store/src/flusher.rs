@@ -1,10 +1,12 @@
 //! The group commit: one thread syncs the writes of all groups.
 //!
-//! While one sync runs, further waiters gather; the next sync serves all of them. Without waiters nothing is synced.
+//! Requests that arrive during a sync are queued, and the next sync serves all of them. The thread does not sync while
+//! the queue is empty.
 //!
-//! Invariants: a callback runs after a sync that began after its `sync` call, or with the error of the store; every
-//! callback runs exactly once; after a failed sync no callback ever gets `Ok` (failed-sync-is-final). The thread is
-//! joined on drop, because a detached one that owns the database aborts the process at exit.
+//! Invariants: a callback gets `Ok` only from a sync that began after the callback was passed to `sync`. Otherwise it
+//! gets the error of the store. Every callback runs exactly once. After a failed sync no callback ever gets `Ok`
+//! (failed-sync-is-final). The thread is joined on drop, because the process aborts at exit if a detached thread still
+//! owns the database.
 
 use std::mem;
 use std::sync::Arc;

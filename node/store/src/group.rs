@@ -1,8 +1,8 @@
-//! Ids of the raft groups of a node: the prefix of all their keys.
+//! The ids of a node's raft groups. The id of a group is the prefix of all its keys.
 //!
-//! Invariants: the mapping is part of the disk format and never changes; partitions start at 16, so that the numbers
-//! below stay free for single groups, such as control and catalog; an id fits 31 bits, because the top bit of a prefix
-//! selects one of the group's two state slots (see `engine`).
+//! Invariants: the assignment of ids is part of the disk format and never changes. The ids of partitions start at 16.
+//! Lower ids are reserved for groups that exist only once, such as the control group and the catalog. An id fits in 31
+//! bits, because the top bit of a prefix selects one of the group's two state slots (see `engine`).
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use meridian_types::PartitionId;
 /// The bit of a state key's prefix that says which of two slots it lies in.
 pub(crate) const SLOT_BIT: u32 = 1 << 31;
 
-/// A raft group of a datacenter, below 2^31. Its big-endian bytes prefix every key of the group.
+/// The id of a raft group in a datacenter. It is below 2^31. Its big-endian bytes prefix every key of the group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u32);
 
@@ -23,7 +23,7 @@ impl GroupId {
 
     const PARTITIONS_START: u32 = 16;
 
-    /// The group of a partition of the object index, the catalog's included.
+    /// The group of a partition of the object index. Returns `CATALOG` for the catalog's partition.
     pub fn partition(partition: PartitionId) -> GroupId {
         if partition.is_catalog() { Self::CATALOG } else { GroupId(Self::PARTITIONS_START + u32::from(partition.0)) }
     }

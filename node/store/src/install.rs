@@ -1,12 +1,13 @@
-//! Replaces a group's whole state by rows from a peer, so that a crash leaves the old state or the new one.
+//! Replaces a group's whole state with rows from a peer. The replacement is atomic: a crash leaves either the old state
+//! or the new one.
 //!
 //! Each group has two key ranges (slots), and a slot row that selects the current one. The new rows go to the unused
 //! slot, in batches of bounded size. `finish` flips the slot row, drops the old slot and writes the caller's own rows
 //! in one batch. What a crash left in the unused slot is dropped when the store is opened (`engine`), and before the
 //! next installation.
 //!
-//! Invariants: at most one installation per group; readers see the old state until `finish`; views made before it keep
-//! the old state for as long as they live.
+//! Invariants: at most one installation runs per group. Readers see the old state until `finish`. A view that was
+//! created before `finish` continues to show the old state.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::{GroupId, StoreError};
 /// A batch is written when it has grown to this size: large enough to be cheap, and small compared to a write buffer.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Rows that are being installed as a group's state. Dropped without `finish`, it leaves the state as it was.
+/// Rows that are being installed as a group's state. If the installation is dropped without `finish`, the state is
+/// unchanged.
 pub struct Installation {
     engine: Arc<Engine>,
     group: GroupId,
@@ -54,7 +56,8 @@ impl Installation {
         self.engine.write(std::mem::take(&mut self.writes))
     }
 
-    /// Makes the rows the group's state, together with what `extra` adds. Durable after the next sync.
+    /// Makes the installed rows the group's state. `extra` can add writes to the same atomic batch. The change is
+    /// durable after the next sync.
     ///
     /// # Errors
     /// `StoreError` when the store fails; the old state then stays.

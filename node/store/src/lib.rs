@@ -1,9 +1,10 @@
-//! The ordered key-value store of a node over one RocksDB, with one group commit.
+//! The ordered key-value store of a node. It uses one RocksDB database, and one sync makes the writes of all raft
+//! groups durable (group commit).
 //!
 //! Each raft group of the node has a key range of its own in two columns: `State` (the rows of its state machine) and
 //! `Log` (its raft log, vote and marks). This crate knows nothing of raft or of rows: it keeps bytes in order, reports
-//! when they are durable, and refuses to open a store whose log is damaged (cut-torn-tail-only). The layout is in
-//! docs/formats/store.md.
+//! when they are durable, and refuses to open a store whose write-ahead log is damaged (cut-torn-tail-only). The layout
+//! is in docs/formats/store.md.
 
 mod batch;
 mod empty_ranges;

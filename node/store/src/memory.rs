@@ -1,6 +1,7 @@
 //! The memory that all stores of one process share.
 //!
-//! `meridian dev` runs a whole cluster in one process: without one budget each store would allocate its own.
+//! `meridian dev` runs a whole cluster in one process. Without a shared budget, each store would allocate its own cache
+//! and write buffers.
 
 use rocksdb::{Cache, WriteBufferManager};
 
@@ -12,8 +13,8 @@ pub struct SharedMemory {
 }
 
 impl SharedMemory {
-    /// `cache_bytes` for blocks read from disk, `write_buffer_bytes` for rows not yet flushed to tables. Both limits
-    /// are soft: a write is never stalled because another store of the process is busy.
+    /// `cache_bytes` limits the cache of blocks read from disk. `write_buffer_bytes` limits the rows that are not yet
+    /// flushed to tables. Both limits are soft: a write is never stalled because another store of the process is busy.
     pub fn new(cache_bytes: usize, write_buffer_bytes: usize) -> Self {
         Self {
             cache: Cache::new_lru_cache(cache_bytes),

@@ -15,7 +15,8 @@ const STATE_WRITE_BUFFER_BYTES: usize = 32 << 20;
 const LOG_WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// Small, because a node has three columns and a process may run nine nodes.
 const ARENA_BLOCK_BYTES: usize = 256 << 10;
-/// Bounds the replay at start and the disk space that idle columns pin.
+/// Limits the total size of the WAL files. This bounds the replay time at start. It also bounds the disk space of old
+/// WAL files, which are kept while a rarely written column has unflushed rows in them.
 const WAL_BYTES_MAX: u64 = 128 << 20;
 const OPEN_FILES_MAX: i32 = 512;
 const BACKGROUND_JOBS_MAX: i32 = 2;

@@ -1,4 +1,4 @@
-//! Ordered walks over one group's rows, with the steps of `kv::Step`.
+//! Ordered scans of one group's rows. After each row, the visitor returns a `kv::Step` to continue, seek or stop.
 //!
 //! Invariants: both bounds are always set on the RocksDB iterator, so it never reaches the rows or tombstones of a
 //! neighbouring group. In forward scans, the bounds also exclude ranges that are known to be empty. A visitor gets
@@ -34,7 +34,7 @@ pub(crate) struct Rows<'s> {
 }
 
 impl<'s> Rows<'s> {
-    /// A group's state as it is now, for the only writer of that state.
+    /// Reads a group's current state without a snapshot. It is meant for the only writer of that state.
     pub(crate) fn live(engine: &'s Engine, prefix: [u8; 4]) -> Self {
         let ((), empty) = engine.empty.pin(prefix, || ());
         Self { engine, column: Column::State, prefix, snapshot: None, empty, learns: true }
@@ -56,7 +56,7 @@ impl<'s> Rows<'s> {
         self.forward_keys(key(self.prefix, start), &key(self.prefix, end), visit)
     }
 
-    /// `forward` with the prefix in both bounds.
+    /// Like `forward`, but `start` and `end` already include the group's prefix.
     pub(crate) fn forward_keys(&self, start: Vec<u8>, end: &[u8], visit: &mut Visit<'_>) -> Result<(), rocksdb::Error> {
         let mut passed = Passed::since(&start);
         let mut position = start;

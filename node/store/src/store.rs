@@ -66,7 +66,7 @@ pub struct StoreStats {
     pub log_bytes_on_disk: u64,
     /// Rows not yet in a table file.
     pub buffered_bytes: u64,
-    /// Views that are alive: each keeps overwritten rows on disk.
+    /// The number of open views. Each view prevents RocksDB from removing overwritten rows from the disk.
     pub views: u64,
     pub failed: bool,
 }
@@ -90,7 +90,7 @@ impl Store {
         Self::open_guarded(path, memory, (None, Some(room)))
     }
 
-    /// `open` with a hook into each sync.
+    /// Like `open`, but calls `hook` before each sync.
     ///
     /// # Errors
     /// As `open`.
@@ -118,7 +118,7 @@ impl Store {
         Batch::new(&self.inner.engine)
     }
 
-    /// Writes a batch: visible at once, durable after the next `sync`.
+    /// Writes a batch. It is visible at once, and durable after the next `sync`.
     ///
     /// # Errors
     /// `StoreError` when the store fails or has failed; it then accepts no more writes.
@@ -136,8 +136,8 @@ impl Store {
         self.write(batch)
     }
 
-    /// Calls `done` once all that was written before is durable, or with the error. `done` runs on the thread that
-    /// serves all groups: it must be quick and must not wait.
+    /// Calls `done` when all earlier writes are durable, or with an error if the sync fails. `done` runs on the thread
+    /// that syncs for all groups, so it must be quick and must not block.
     pub fn sync(&self, done: impl FnOnce(Result<(), StoreError>) + Send + 'static) {
         self.inner.flusher.sync(Box::new(done));
     }
@@ -190,32 +190,33 @@ impl Store {
         self.rows(column, group).backward(start, end, visit).map_err(StoreError::rocks("scan rows"))
     }
 
-    /// The rows are read by one iterator, which sees one point in time.
+    /// Prepares a scan. It needs no snapshot, because it uses a single iterator, which sees one point in time.
     fn rows(&self, column: Column, group: GroupId) -> Rows<'_> {
         let engine = &self.inner.engine;
         let prefix = engine.prefix(column, group);
         Rows { engine, column, prefix, snapshot: None, empty: Arc::default(), learns: false }
     }
 
-    /// Returns the space of removed rows in `[start, end)` of a group's state to the file system. Rewrites what is left
-    /// of the range; blocks meanwhile.
+    /// Compacts `[start, end)` of a group's state, to free the disk space of deleted rows. Rewrites the remaining rows
+    /// of the range, and blocks until that is done.
     pub fn compact(&self, group: GroupId, start: &[u8], end: &[u8]) {
         let engine = &self.inner.engine;
         let (start, end) = (engine.key(Column::State, group, start), engine.key(Column::State, group, end));
         engine.database.compact_range_cf(engine.handle(Column::State), Some(start), Some(end));
     }
 
-    /// A group's state as of now.
+    /// Takes a snapshot of a group's state. Later writes do not change it.
     pub fn view(&self, group: GroupId) -> GroupView {
         GroupView::new(self.inner.engine.clone(), group)
     }
 
-    /// A group's state as it is at each read; for the owner of that state.
+    /// A view in which each read sees the group's latest state. It is meant for the only writer of that state.
     pub fn live(&self, group: GroupId) -> LiveView {
         LiveView::new(self.inner.engine.clone(), group)
     }
 
-    /// Begins to replace a group's state by a peer's. Only the owner of the state may `finish` it.
+    /// Begins to replace a group's state with a snapshot from a peer. Only the writer of that state may `finish` the
+    /// installation.
     ///
     /// # Errors
     /// `StoreError::InstallBusy` while another installation into the group runs.
@@ -227,8 +228,8 @@ impl Store {
         Installation::begin(self.inner.engine.clone(), group, exclusive)
     }
 
-    /// The percentage of a group's state that lies before `row`. Only rows in table files count. An estimate
-    /// for progress displays; `None` for a small state.
+    /// The percentage of a group's state that lies before `row`. Only rows in table files count. The value is an
+    /// estimate for progress displays. Returns `None` if the state is too small to estimate.
     pub fn percent_before(&self, group: GroupId, row: &[u8]) -> Option<u8> {
         self.inner.engine.percent_before(group, row)
     }
@@ -258,7 +259,8 @@ impl Store {
     }
 }
 
-/// A directory of another program or of a later release is refused before anything is written to it.
+/// Refuses a database whose format row has another value, for example one of a later release. Writes the format row if
+/// it is missing.
 fn check_format(database: &DB) -> Result<(), StoreError> {
     let action = "read the format row";
     match database.get(FORMAT_ROW).map_err(StoreError::rocks(action))? {

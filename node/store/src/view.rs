@@ -1,6 +1,6 @@
 //! Reads of one group's state: as of one moment (`GroupView`), or as it is now (`LiveView`).
 //!
-//! Neither waits for anything. The raft crate decides whether a view is recent enough.
+//! Neither view waits for raft. The raft crate decides whether a view is recent enough for a read.
 //!
 //! Invariants: a `GroupView` never changes, whatever is applied or installed meanwhile. It keeps RocksDB from dropping
 //! overwritten rows of all groups, so it should not outlive a request.
@@ -68,7 +68,7 @@ impl GroupView {
         self.inner.group
     }
 
-    /// A row of the group's log column as of the same moment.
+    /// Reads a row of the group's log column from the same snapshot as the state.
     ///
     /// # Errors
     /// `KvError` when RocksDB fails.
@@ -116,7 +116,7 @@ impl KvRead for GroupView {
     }
 }
 
-/// A group's state as it is at each read. For the owner of the state, which is its only writer.
+/// A view in which each read sees the group's latest state. It is meant for the only writer of that state.
 #[derive(Clone)]
 pub struct LiveView {
     engine: Arc<Engine>,

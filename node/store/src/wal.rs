@@ -1,14 +1,14 @@
 //! Decides, before RocksDB opens it, whether the write-ahead log ends in a torn write or is damaged
 //! (cut-torn-tail-only).
 //!
-//! RocksDB's own tolerance is too wide: a flipped length in the last block of a log is treated as the end of the log,
-//! and everything after it is silently dropped. So RocksDB is opened with no tolerance, and this module cuts a torn end
-//! first.
+//! RocksDB's own recovery tolerates too much. If a length field in the last block of a log is corrupt, RocksDB treats
+//! it as the end of the log and silently drops everything after it. So RocksDB is configured to tolerate no corruption,
+//! and this module truncates a torn end first.
 //!
 //! Marks distinguish a torn end from damage. Each sync first writes a *mark* with the sequence number up to which the
 //! previous sync made the log durable. Whole records may still follow a torn end, because the kernel writes the pages
-//! of an unsynced tail in any order. But no mark in those records covers the missing data. If a mark does cover it,
-//! synced bytes are lost.
+//! of an unsynced tail in any order. But after a torn write, no mark in those records covers the missing data. If a
+//! mark does cover it, the data had been synced, so the log is damaged.
 //!
 //! ```text
 //! log file   = blocks of 32 KiB; a record that does not fit is split into fragments
@@ -20,8 +20,9 @@
 //! A mark contains the store's identity, which clients don't know. So a client can't forge a mark inside a row that it
 //! stores.
 //!
-//! Invariants: only the end of the last log file that holds a whole record is ever cut, and only after a whole record;
-//! nothing is cut where a mark proves that it had been synced; a log that fails the check is left untouched.
+//! Invariants: a log file is truncated only if no newer file contains a whole record. It is truncated only at a record
+//! boundary. Data is never removed if a mark proves that it had been synced. A log that fails the check is left
+//! untouched.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -42,7 +43,8 @@ fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-/// RocksDB masks stored checksums, so that a checksum of bytes that hold checksums stays useful.
+/// Reverses RocksDB's masking of a stored checksum. RocksDB masks checksums because a CRC is weak over data that itself
+/// contains CRCs.
 fn unmasked(stored: u32) -> u32 {
     stored.wrapping_sub(0xa282_ead8).rotate_left(15)
 }
@@ -132,7 +134,7 @@ fn fragment(bytes: &[u8]) -> Result<Fragment<'_>, &'static str> {
     Ok(Fragment { kind, payload: &checked[1..], size })
 }
 
-/// Where the whole records of a log file end, and the reason.
+/// The result of scanning a log file: where its whole records end, and any damage after them.
 #[derive(Debug, Default)]
 struct Scan {
     /// The offset after the last whole record.
@@ -142,7 +144,7 @@ struct Scan {
     damage: Option<(u64, &'static str)>,
 }
 
-/// Reads one block; shorter at the end of the file.
+/// Reads one block and returns its length. The last block of a file may be shorter than `BLOCK_SIZE`.
 fn read_block(file: &File, offset: u64, block: &mut [u8; BLOCK_SIZE]) -> io::Result<usize> {
     let mut length = 0;
     while length < BLOCK_SIZE {
@@ -206,7 +208,7 @@ fn scan(file: &File) -> io::Result<Scan> {
     unreachable!("a file ends")
 }
 
-/// Keeps as much of a record as its batch header needs.
+/// Appends `payload` to the start of a record in `begun`, up to the length of a batch header. The rest is not needed.
 fn head(mut begun: Vec<u8>, payload: &[u8]) -> Vec<u8> {
     let missing = BATCH_HEADER_LENGTH.saturating_sub(begun.len());
     begun.extend_from_slice(&payload[..missing.min(payload.len())]);
@@ -220,8 +222,8 @@ fn last_sequence(head: &[u8]) -> Option<u64> {
     (count > 0).then(|| first.saturating_add(u64::from(count) - 1))
 }
 
-/// The greatest sequence number of the marks after `damage`. Since a length there may be wrong, every offset of a block
-/// is tried as the start of a fragment until one fits.
+/// The greatest sequence number of the marks after `damage`. Length fields in the damaged part can't be trusted, so
+/// every offset is tried until a valid fragment is found.
 fn marks_behind(file: &File, damage: u64, mark: &SyncMark) -> io::Result<Option<u64>> {
     let mut block = Box::new([0; BLOCK_SIZE]);
     let mut greatest = None;
@@ -259,7 +261,8 @@ fn log_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files.into_iter().map(|(_, path)| path).collect())
 }
 
-/// Checks all log files of the store at `directory` and cuts a torn end. A directory without a store passes.
+/// Checks all log files of the store at `directory` and truncates a torn end. Does nothing if the directory contains no
+/// store.
 ///
 /// # Errors
 /// `StoreError::WalDamaged` for any damage but a torn end.

@@ -38,7 +38,7 @@ pub struct TracesConfig {
     pub ca: Option<PathBuf>,
     /// The share of requests that are traced, 0 to 100.
     pub sampled_percent: f64,
-    /// The names that spans are labelled with.
+    /// Every span is labelled with the names of the datacenter and the node.
     pub datacenter: String,
     pub node: String,
 }

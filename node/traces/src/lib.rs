@@ -1,9 +1,9 @@
 //! Traces: spans of a sampled request, from the gateway to the other datacenters.
 //!
-//! A [`Tracer`] samples requests and sends their spans by OTLP. A [`Span`] measures something until it is dropped. A
-//! [`Parent`] is where further spans begin; it is passed with the request, and inside one task it can be taken from
-//! [`current`]. A write to a partition carries the context of its span in the log entry, so that other datacenters
-//! continue the trace.
+//! A [`Tracer`] samples requests and sends their spans by OTLP. A [`Span`] measures an operation until the span is
+//! dropped. A [`Parent`] is a handle for creating child spans. It is passed with the request, and inside one task it
+//! can be taken from [`current`]. A write to a partition carries the context of its span in the log entry, so that
+//! other datacenters continue the trace.
 //!
 //! Only this crate uses OpenTelemetry. Spans are created explicitly, not derived from `tracing` spans, for two reasons.
 //! A replica or another datacenter must continue a trace that began in another task. And a request that is not sampled

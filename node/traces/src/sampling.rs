@@ -1,6 +1,6 @@
 //! Which requests are traced.
 //!
-//! Invariant: at most `DEMANDED_PER_SECOND_MAX` requests a second are traced on the demand of clients.
+//! Invariant: at most `DEMANDED_PER_SECOND_MAX` requests per second are traced because a client demands it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -28,7 +28,8 @@ impl Sampling {
         Self { share, requests: AtomicU64::new(0), demanded: AtomicU64::new(0), started: Instant::now() }
     }
 
-    /// If a client traces its request, the client decides. Otherwise the configured share is sampled, evenly spaced.
+    /// Whether a request is traced. If the client sent a `traceparent` header, its sampled flag decides, up to the
+    /// limit of `DEMANDED_PER_SECOND_MAX`. Of the other requests, the configured share is sampled at even intervals.
     pub fn takes(&self, client: Option<TraceParent>) -> bool {
         match client {
             Some(client) => client.is_sampled && self.takes_demanded(self.started.elapsed().as_secs()),

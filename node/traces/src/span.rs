@@ -13,7 +13,7 @@ tokio::task_local! {
     static CURRENT: Parent;
 }
 
-/// Begins traces; clones share it. The default traces nothing.
+/// Begins traces. Clones share one exporter. The default value traces nothing.
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Arc<Exporter>>);
 
@@ -36,7 +36,7 @@ struct Origin {
 }
 
 impl Tracer {
-    /// Must be called on the runtime.
+    /// Starts the exporter. Must be called on the Tokio runtime.
     ///
     /// # Errors
     /// The endpoint or its CA certificates can't be used. A receiver that does not respond is not an error.
@@ -48,7 +48,8 @@ impl Tracer {
         self.0.is_some()
     }
 
-    /// The span of a client's request, if it is sampled. It continues the client's trace.
+    /// Begins the span of a client's request. The span is empty if the request is not sampled. If the client sent a
+    /// trace context, the span continues that trace.
     pub fn request(&self, name: &'static str, client: Option<TraceParent>) -> Span {
         let exporter = self.0.as_ref().filter(|exporter| exporter.sampling.takes(client));
         exporter.map_or_else(Span::default, |exporter| {

@@ -25,7 +25,7 @@ const TRAILERS_SIZE_MAX: usize = 16 << 10;
 const CHUNK_SIGNATURE: &str = "chunk-signature=";
 const TRAILER_SIGNATURE: &str = "x-amz-trailer-signature";
 
-/// Names in lower case, with their values.
+/// The trailers of a body, as pairs of a lower-case name and a value.
 pub type Trailers = Vec<(String, String)>;
 
 /// Why a body is not valid `aws-chunked`.
@@ -128,7 +128,8 @@ impl ChunkFrames {
         let signature = trailers.iter().position(|(name, _)| name == TRAILER_SIGNATURE);
         let signature = signature.map(|place| trailers.remove(place).1);
         trailers.sort();
-        // A signature without trailers is verified too: a changed byte can turn the trailers into part of its value.
+        // Verify the signature even if there are no other trailers. If a line break was changed, the trailers may have
+        // become part of the signature's value, and they must not be dropped unnoticed.
         if let Some(signed) = self.signed.as_mut().filter(|_| signature.is_some() || !trailers.is_empty()) {
             let text: String = trailers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
             if !signature.is_some_and(|signature| signed.verifier.accepts_trailers(&text, &signature)) {

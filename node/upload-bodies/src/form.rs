@@ -1,4 +1,5 @@
-//! A browser form (`multipart/form-data`) as it arrives: its fields first, then its file as a stream.
+//! Parses a browser form (`multipart/form-data`) as it arrives. The fields are read first, and the file is then
+//! returned as a stream.
 //!
 //! Invariants: names and values of the fields before the file take at most `FIELDS_SIZE_MAX`; at most `AHEAD_SIZE_MAX`
 //! bytes are read before the file begins; the file is never buffered whole, and ends only at the form's boundary.
@@ -19,7 +20,8 @@ use multer::{Field, Multipart};
 const FIELDS_SIZE_MAX: usize = 20 << 10;
 /// Maximum number of fields before the file.
 const FIELDS_MAX: usize = 256;
-/// Maximum number of bytes that are read before the file begins. The last piece of the body may exceed it.
+/// Maximum number of bytes that are read before the file begins. The limit is checked before each piece of the body is
+/// read, so the last piece may exceed it.
 const AHEAD_SIZE_MAX: u64 = 128 << 10;
 
 /// The error type of a body's byte stream.
@@ -39,7 +41,7 @@ pub struct Form {
 /// Why a form could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FormError {
-    /// Also returned if the body itself failed. The body's stream has the cause.
+    /// Also returned if reading the request body failed. In that case, the body's stream has the cause.
     #[error("the body is not well-formed multipart/form-data")]
     Malformed(#[source] Option<multer::Error>),
     #[error("the fields before the file are too large or too many")]
@@ -49,10 +51,9 @@ pub enum FormError {
 }
 
 impl Form {
-    /// Reads up to the file. What follows the file is ignored, as S3 does.
+    /// Reads the form up to the start of its file. Fields after the file are ignored, as in S3.
     ///
-    /// # Errors
-    /// Those of `FormError`.
+    /// # Errors Any variant of `FormError`.
     pub async fn read<S>(body: S, content_type: &str) -> Result<Self, FormError>
     where
         S: Stream<Item = Result<Bytes, StreamError>> + Send + Unpin + 'static,

@@ -1,8 +1,8 @@
 //! Parsers of the bodies in which S3 clients send objects: `aws-chunked` frames, and browser forms with their POST
 //! policies.
 //!
-//! The crate knows neither s3s nor storage, so the fuzz targets in `tests/fuzz` build it without RocksDB. The S3
-//! gateway reads from the connection, looks up secrets, and maps the errors to S3's.
+//! The crate depends neither on s3s nor on the storage code, so the fuzz targets in `tests/fuzz` build it without
+//! RocksDB. The S3 gateway reads from the connection, looks up secrets, and maps the errors of this crate to S3 errors.
 //!
 //! Invariants: object data is never buffered whole; every other part of a body has a size limit; malformed input is an
 //! error and never a panic.

@@ -46,7 +46,7 @@ enum Condition {
         field: String,
         prefix: String,
     },
-    /// On the size of the file, in bytes; both limits are inclusive.
+    /// A condition on the size of the file, in bytes. Both limits are inclusive.
     Length {
         min: u64,
         max: u64,
@@ -84,7 +84,8 @@ impl PostPolicy {
         Ok(Self { expires_unix_ms: u64::try_from(expires.as_millisecond()).unwrap_or(0), conditions: read })
     }
 
-    /// Checks a form: `fields` have their names in lower case, `bucket` is the one that the request names.
+    /// Checks a form against the policy. The names in `fields` must be in lower case. `bucket` is the bucket that the
+    /// request is sent to.
     ///
     /// # Errors
     /// `Denied`, with the condition that is not met.
@@ -92,7 +93,8 @@ impl PostPolicy {
         if now_unix_ms >= self.expires_unix_ms {
             return Err(denied("Policy expired."));
         }
-        // Each value of a repeated field must meet the condition, whichever of them is used.
+        // If a field is repeated, every value must meet the condition. It then does not matter which value is used
+        // later.
         let all = |wanted: &str, holds: &dyn Fn(&str) -> bool| {
             let named = fields.iter().filter(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
             let mut values = named.chain((wanted == "bucket").then_some(bucket)).peekable();

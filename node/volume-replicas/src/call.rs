@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The response is 200 with the result, or 409 with a `Refusal` as JSON. Every call names the cluster, the datacenter,
-//! both nodes, and the volume's generation and epoch; the server refuses a call whose values differ from its own and
-//! names the field.
+//! both nodes, and the volume's generation and epoch. The server refuses a call if one of these values differs from its
+//! own, and the refusal names the field. Reads and deletes are accepted at any epoch.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Refusal;
 use crate::protocol::Session;
 
-/// The routes of this crate at the bulk port.
+/// The path prefix of this crate's routes at the bulk port.
 pub const PATH_PREFIX: &str = "/v1/replica/";
 
 /// The fields that every call has, and the operation.
@@ -39,11 +39,13 @@ pub(crate) struct Call {
 pub(crate) enum Verb {
     /// Creates the volume's file; allowed only while the volume is being created.
     Create,
-    /// Starts a session of the primary. The response is the durable end.
+    /// Starts the primary's session on a secondary. The response is the secondary's durable end: the offset up to which
+    /// its file is on disk.
     Begin {
         session: Session,
     },
-    /// The body is a batch for `offset`. The response is the durable end.
+    /// Writes a batch on a secondary. The body is the batch, which starts at `offset`. The response is the secondary's
+    /// durable end.
     Write {
         session: Session,
         offset: u64,
@@ -53,19 +55,20 @@ pub(crate) enum Verb {
         session: Session,
         committed: u64,
     },
-    /// The body is a needle's data; sent to the primary. The response is `AppendedResponse`.
+    /// Appends a needle. The call is sent to the primary, and its body is the needle's data. The response is
+    /// `AppendedResponse`.
     Append {
         key: NeedleKey,
         cookie: Cookie,
     },
-    /// The response is the requested bytes.
+    /// Reads a needle. The response is the range `start..end` of its data.
     Read {
         key: NeedleKey,
         cookie: Cookie,
         start: u32,
         end: u32,
     },
-    /// The response is the size.
+    /// The response is the size of the needle's data, in bytes.
     Size {
         key: NeedleKey,
         cookie: Cookie,
@@ -74,7 +77,8 @@ pub(crate) enum Verb {
         key: NeedleKey,
         cookie: Cookie,
     },
-    /// The body is a list of keys, u64 little-endian each; `end` is the greatest end of these needles.
+    /// Deletes many needles. The body is the list of their keys, each a little-endian u64. `end` is the greatest end
+    /// offset of these needles.
     DeleteAll {
         end: u64,
     },
@@ -87,7 +91,8 @@ pub(crate) enum Verb {
     Deletes {
         skip: u64,
     },
-    /// The response is a `FenceReport`. The epoch of the call is the new one.
+    /// Fences the replica, so that it refuses appends of older epochs. The call carries the volume's new epoch. The
+    /// response is a `FenceReport`.
     Fence,
     /// Seals the volume at `length`.
     End {

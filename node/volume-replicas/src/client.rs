@@ -1,8 +1,8 @@
-//! Calls to one peer node: HTTP/1.1 bodies with Content-Length over the cluster's mutual TLS. The pieces of a body are
-//! written to the socket without being joined.
+//! The client for calls to one peer node. It uses HTTP/1.1 over the cluster's mutual TLS, and every body has a
+//! Content-Length. The pieces of a body are written to the socket without being joined.
 //!
-//! Invariants: at most `CONNECTIONS_MAX` connections; every call has a deadline; a response longer than its limit is
-//! refused.
+//! Invariants: a client has at most `CONNECTIONS_MAX` connections; every call has a deadline; a response longer than
+//! its limit is refused.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -33,7 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an error response, in bytes.
 const REFUSAL_SIZE_MAX: usize = 16 << 10;
 
-/// A body of several pieces whose length is known.
+/// A request body that consists of several pieces. Its total length is known in advance.
 #[derive(Debug, Default)]
 pub(crate) struct Pieces {
     pieces: VecDeque<Bytes>,
@@ -93,10 +93,11 @@ impl PeerClient {
         &self.address
     }
 
-    /// POSTs and returns the whole response, of at most `size_max` bytes.
+    /// Sends a POST request and returns the whole response body, which may have at most `size_max` bytes.
     ///
     /// # Errors
-    /// `Refused` is the peer's response; after any other error it is unknown whether the peer performed the call.
+    /// `Refused` if the peer has refused the call. After any other error it is unknown whether the peer performed the
+    /// call.
     pub(crate) async fn call(
         &self,
         path: &str,

@@ -1,8 +1,8 @@
 //! Throttles repair copies while they increase the latency of client writes.
 //!
-//! The appends of this node show the latency that clients see: they use the same disks and links as the copies. While
-//! no copy runs, the latency of appends is the baseline. When the latency is clearly higher during copies, each copy
-//! pauses after every piece that it transfers.
+//! A copy transfers a volume to this node in pieces. Client appends use the same disks and links, so their latency
+//! shows whether copies delay clients. The usual latency is measured while no copy runs. When the latency is clearly
+//! higher during copies, each copy pauses after every piece.
 //!
 //! Invariants: copies do not pause on a node without clients; copies run at least a fifth of the time.
 
@@ -11,12 +11,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A pause takes at most this many times as long as the piece before it ...
+/// A pause lasts at most this many times as long as the transfer of the preceding piece.
 const PAUSE_FACTOR_MAX: u32 = 4;
-/// ... and at most this long. A piece may be slow because its source did not respond, which says nothing about the
-/// load.
+/// The upper limit of any pause. It is needed because a piece may be slow only because its source did not respond,
+/// which says nothing about the load.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Clients count as delayed above twice their usual latency plus this.
+/// Clients count as delayed if their recent latency exceeds twice the usual latency by more than this.
 const DELAY_ALLOWED: Duration = Duration::from_millis(2);
 /// The usual latency is a moving average over about this many appends.
 const USUAL_APPENDS: u32 = 64;
@@ -29,13 +29,13 @@ const COPYING_FOR: Duration = Duration::from_secs(2);
 pub(crate) struct CopyPace(Mutex<Pace>);
 
 impl CopyPace {
-    /// Notes an append that began at this time and has just succeeded.
+    /// Records the latency of an append that started at `began` and has just succeeded.
     pub(crate) fn appended(&self, began: Instant) {
         let now = Instant::now();
         self.0.lock().appended(now, now - began);
     }
 
-    /// Waits until a copy may continue after a piece that began at this time.
+    /// Waits until a copy may continue. `began` is the time at which the transfer of its last piece started.
     pub(crate) async fn pause(&self, began: Instant) {
         let now = Instant::now();
         let until = self.0.lock().copied(now, now - began);
@@ -85,7 +85,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// The pauses after pieces of 100 ms, in ms. During each piece clients append with the given latency, if any.
+    /// Returns the pause after each piece, in ms. Every piece takes 100 ms. `latencies_ms` has one entry per piece: the
+    /// latency of a client append during that piece, or `None` if there is no append.
     fn pauses_ms(latencies_ms: &[Option<u32>]) -> Vec<u128> {
         let (mut pace, mut now) = (Pace::default(), Instant::now());
         (0..100).for_each(|_| pace.appended(now, 3 * MS));

@@ -1,5 +1,5 @@
-//! Copies of sealed volumes to this node: from the other replicas of the datacenter, and from mirrors in other
-//! datacenters where no replica is left.
+//! Copies sealed volumes to this node. The bytes come from the other replicas of this datacenter. If none of those can
+//! provide them, they come from mirrors in other datacenters.
 //!
 //! Higher layers decide which node gets a copy. Invariants: the deletes of a volume are copied before its bytes, and
 //! once more after the bytes have arrived (`deletes-travel-first`); only whole, verified needles are kept; an
@@ -21,14 +21,15 @@ use crate::replicas::{Inner, Replicas};
 
 /// Maximum size of one piece of a copy. The largest needle fits into it.
 const PIECE_SIZE_MAX: usize = 2 * NEEDLE_SPAN_MAX as usize;
-/// A piece may take this much longer than another call.
+/// The request for a piece may take this much longer than the usual timeout of a call (`call_max`).
 const PIECE_GRACE: Duration = Duration::from_secs(20);
 
 /// Reads the mirrors that other datacenters hold of this datacenter's volumes. Errors are strings, because they are
 /// only displayed.
 #[async_trait]
 pub trait MirrorReader: Send + Sync + 'static {
-    /// At most `size_max` bytes of a mirror's file; fewer at its end, and then perhaps none.
+    /// Returns at most `size_max` bytes of a mirror's file, starting at `offset`. At the end of the file the result is
+    /// shorter, and may be empty.
     async fn range(
         &self,
         volume: VolumeId,
@@ -37,7 +38,8 @@ pub trait MirrorReader: Send + Sync + 'static {
         size_max: usize,
     ) -> Result<Bytes, String>;
 
-    /// The deletes of a mirror after the first `skip` ones, encoded (`meridian_volume::decode_deletes`).
+    /// Returns the deletes of a mirror, without the first `skip` ones. Use `meridian_volume::decode_deletes` to decode
+    /// the result.
     async fn deletes(&self, volume: VolumeId, generation: FileGeneration, skip: usize) -> Result<Bytes, String>;
 }
 
@@ -49,18 +51,20 @@ pub(crate) enum Source {
 }
 
 impl Replicas {
-    /// Sets the reader of mirrors, once; until then only replicas of this datacenter are copied.
+    /// Sets the reader of mirrors. Call it only once. Until then, volumes are copied only from replicas of this
+    /// datacenter.
     pub fn attach_mirrors(&self, mirrors: Arc<dyn MirrorReader>) {
         if self.inner.mirrors.set(mirrors).is_err() {
             tracing::error!("a mirror reader is already attached");
         }
     }
 
-    /// Seals the local replica at the registry's length, and copies its missing bytes. Without a local replica it
-    /// copies the whole volume. The registry need not name this node as a holder yet. May be repeated.
+    /// Seals the local replica at the length that the volume registry records, and copies any missing bytes. If there
+    /// is no local replica, it copies the whole volume. This also works if the registry does not list this node as a
+    /// holder of the volume yet. May be repeated.
     ///
     /// # Errors
-    /// `NoSuchVolume` unless the registry has it sealed; `Unreadable` when no source has the bytes; `Volume`.
+    /// `NoSuchVolume` unless the volume is sealed in the registry; `Unreadable` when no source has the bytes; `Volume`.
     pub async fn copy_here(&self, volume: VolumeId) -> Result<(), ReplicaError> {
         let inner = &self.inner;
         let placement = inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
@@ -77,7 +81,8 @@ impl Replicas {
         }
     }
 
-    /// Fetches the deletes from `holders` and applies them to the local replica. Nodes that do not respond are skipped.
+    /// Fetches the volume's deletes from the nodes in `holders` and applies them to the local replica. Nodes that do
+    /// not respond are skipped.
     pub async fn take_deletes(&self, volume: VolumeId, holders: &[NodeId]) {
         let Some(placement) = self.inner.peers.placement(volume) else { return };
         for node in holders.iter().filter(|node| **node != self.node()) {
@@ -133,7 +138,8 @@ impl Inner {
         Ok(self.volumes.seal_at(volume, epoch, length).await?)
     }
 
-    /// The other replicas of this datacenter, then the mirrors.
+    /// Returns the sources in the order in which they are tried: first the other replicas of this datacenter, then the
+    /// mirrors.
     pub(crate) fn sources(&self, placement: &Placement) -> Vec<Source> {
         let has_mirrors = placement.code.other_datacenters() > 0 && self.mirrors.get().is_some();
         let nodes = self.others(placement).into_iter().map(Source::Node);

@@ -1,7 +1,8 @@
 //! Deletes many needles of a volume on all of its replicas in this datacenter.
 //!
-//! Invariants: success means that the deletes are durable on every replica, so that the rows that name the needles may
-//! be dropped; needles that are already deleted are skipped, so that a batch may be repeated after any failure.
+//! Invariants: success means that the deletes are durable on every replica, so the caller may then remove the metadata
+//! rows that refer to the needles; needles that are already deleted are skipped, so that a batch may be repeated after
+//! any failure.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -16,12 +17,12 @@ use crate::replicas::Replicas;
 pub const KEYS_IN_CALL_MAX: usize = 1 << 16;
 
 impl Replicas {
-    /// Deletes up to `KEYS_IN_CALL_MAX` needles of one volume; durable on every replica on return. `end_offset` is the
-    /// greatest end offset of these needles.
+    /// Deletes up to `KEYS_IN_CALL_MAX` needles of one volume. On success, the deletes are durable on every replica.
+    /// `end_offset` is the greatest end offset of these needles.
     ///
     /// # Errors
-    /// The error of the first replica that failed; the other replicas have deleted the needles. `NoSuchVolume` unless
-    /// the volume is registered here.
+    /// The error of the first replica that failed. Replicas that did not fail have deleted the needles. `NoSuchVolume`
+    /// unless the volume is registered here.
     pub async fn delete_all(
         &self,
         volume: VolumeId,
@@ -58,7 +59,7 @@ fn encode_keys(keys: &[NeedleKey]) -> Bytes {
     keys.iter().flat_map(|key| key.0.to_le_bytes()).collect()
 }
 
-/// None when the bytes are not a list of at most `KEYS_IN_CALL_MAX` keys.
+/// Returns `None` if the bytes are not a list of at most `KEYS_IN_CALL_MAX` keys.
 pub(crate) fn decode_keys(bytes: &[u8]) -> Option<Vec<NeedleKey>> {
     let (keys, rest) = bytes.as_chunks::<8>();
     let is_list = rest.is_empty() && keys.len() <= KEYS_IN_CALL_MAX;

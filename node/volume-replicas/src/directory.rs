@@ -1,4 +1,4 @@
-//! The locations of replicas: the interface of this crate to the control group.
+//! The interface through which this crate learns from the control group where the replicas of a volume are.
 
 use async_trait::async_trait;
 use meridian_types::{Epoch, FileGeneration, NodeId, ReplicaCode, VolumeId};
@@ -7,10 +7,10 @@ use meridian_volume::VolumeHeader;
 /// The stage of a volume in the registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// Its files are being created; a replica's file may be created in this stage only.
+    /// The volume's files are being created. A replica's file may be created in this stage only.
     Creating,
     Open,
-    /// The epoch is raised; the length is not decided yet.
+    /// A seal has begun: the epoch was raised, but the final length is not decided yet.
     Sealing,
     Sealed {
         length: u64,
@@ -55,7 +55,7 @@ pub struct NodeAddress {
 /// This node's view of the volume registry. Lookups must be served from memory, because every append makes one.
 #[async_trait]
 pub trait ReplicaDirectory: Send + Sync + 'static {
-    /// A volume of this datacenter.
+    /// Looks up a volume of this datacenter.
     fn volume(&self, volume: VolumeId) -> Option<Placement>;
 
     /// The volumes with a replica on `node`.
@@ -68,7 +68,7 @@ pub trait ReplicaDirectory: Send + Sync + 'static {
         true
     }
 
-    /// Whether volumes with the same replica code can be placed without `node` now.
+    /// Whether a new volume with the replica code of `placement` could be placed now without using `node`.
     fn can_do_without(&self, placement: &Placement, node: NodeId) -> bool;
 
     /// Reports that an append failed, so that the volume gets sealed (seal-keeps-acknowledged). May be called more than

@@ -2,11 +2,11 @@
 //!
 //! The control group runs three steps, each of which may be repeated after a crash. First, `seal` fences the replicas
 //! and returns the volume's final length. Then the control group commits that length to the volume registry. Finally,
-//! `end` sends the length to the replicas. A replica that was unreachable catches up with `reconcile`: it truncates
-//! bytes beyond the length (committed-bytes-only), or copies those that are missing (`copying`).
+//! `end` sends the length to the replicas. A replica that was unreachable catches up with `reconcile`: it truncates any
+//! bytes beyond the final length (committed-bytes-only), or copies the bytes that it is missing (see `copying`).
 //!
-//! Invariants: seal-keeps-acknowledged, by `protocol::sealing`; no replica is truncated before the registry has the
-//! length.
+//! Invariants: the final length includes every acknowledged append (seal-keeps-acknowledged), which `protocol::sealing`
+//! ensures; no replica is truncated before the final length is committed to the registry.
 
 use futures::future::join_all;
 use meridian_types::{Epoch, NodeId, VolumeId};
@@ -19,9 +19,9 @@ use crate::protocol::sealing::{Decision, FenceResponse, Sealing};
 use crate::replicas::{Inner, Replicas};
 
 impl Replicas {
-    /// Fences every replica of a volume at `epoch`, which the registry has raised, and decides the volume's length
-    /// (seal-keeps-acknowledged). `known_committed` is the greatest committed length known outside the replicas, for
-    /// example by mirrors.
+    /// Fences every replica of a volume at `epoch`, and decides the volume's final length (seal-keeps-acknowledged).
+    /// The registry must already have raised the volume's epoch to `epoch`. `known_committed` is the greatest committed
+    /// length known outside the replicas, for example by mirrors.
     ///
     /// No replica is truncated yet: the caller commits the length to the registry, and then calls `end`.
     ///
@@ -39,8 +39,8 @@ impl Replicas {
         sealing.decide().map_err(|source| ReplicaError::Sealing { volume, source })
     }
 
-    /// Sends the registry's length to every replica of a sealed volume; returns the replicas that could not be sealed
-    /// at that length. Those reconcile themselves later.
+    /// Sends the final length, as recorded in the registry, to every replica of a sealed volume. Returns the replicas
+    /// that could not be sealed at that length. They catch up later with `reconcile`.
     ///
     /// # Errors
     /// `NoSuchVolume` unless the volume is sealed in the registry.
@@ -62,8 +62,9 @@ impl Replicas {
         Ok(join_all(ended).await.into_iter().filter_map(Result::err).collect())
     }
 
-    /// Brings this node's replica of a volume to the registry's state: ends it if the volume is sealed, and copies
-    /// missing bytes from the other replicas. Returns whether it is complete now. May be repeated.
+    /// If the volume is sealed in the registry, seals this node's replica at the final length and copies any missing
+    /// bytes from the other replicas. Returns true when the replica is complete. Returns false if the volume is not
+    /// sealed, or if this node is not one of its holders. May be repeated.
     ///
     /// # Errors
     /// `Unreadable` when no other replica has the bytes; `Volume`.
@@ -78,7 +79,8 @@ impl Replicas {
         Ok(true)
     }
 
-    /// Calls `reconcile` for every volume with a replica on this node; the next call retries those that failed.
+    /// Calls `reconcile` for every volume with a replica on this node. Failures are logged, and the next call retries
+    /// those volumes.
     pub async fn reconcile_all(&self) {
         let Some(directory) = self.inner.peers.directory().cloned() else { return };
         for placement in directory.volumes_on(self.inner.config.local.node) {
@@ -120,7 +122,7 @@ impl Inner {
         Ok(report)
     }
 
-    /// Ends the local replica at `length`; fences it first if it missed the fence.
+    /// Seals the local replica at `length`. A replica that missed the fence is fenced first.
     pub(crate) async fn end_here(&self, placement: &Placement, length: u64) -> Result<(), VolumeError> {
         let Placement { volume, epoch, .. } = *placement;
         let status = self.volumes.state(volume).ok_or(VolumeError::NoSuchVolume(volume))?;

@@ -10,7 +10,7 @@ use crate::protocol::secondary::Refused;
 /// The error of an operation on the replicas of a volume.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// An error of the only replica, which is local.
+    /// An error of the replica on this node.
     #[error(transparent)]
     Volume(#[from] VolumeError),
     /// The append was not acknowledged; the needle may still be in the volume.
@@ -32,8 +32,9 @@ pub enum ReplicaError {
 }
 
 impl ReplicaError {
-    /// The cause of a failed append, if it may be shown to clients: the clock gave no stamp (rollback-detected,
-    /// stamps-below-durable-bound), or the disks are full (full-disk-keeps-metadata).
+    /// Returns the cause of a failed append, if it may be shown to clients. Two causes may be shown: the clock could
+    /// not issue a stamp (rollback-detected, stamps-below-durable-bound), or the disks are full
+    /// (full-disk-keeps-metadata).
     pub fn for_clients(&self) -> Option<String> {
         match self {
             Self::Volume(VolumeError::Clock { source, .. }) => Some(source.to_string()),
@@ -42,8 +43,8 @@ impl ReplicaError {
         }
     }
 
-    /// Whether the same append may succeed at once in another volume; the caller reports the failed volume to the
-    /// control group.
+    /// Whether the same append may succeed at once in another volume. If so, the caller also reports the failed volume
+    /// to the control group.
     pub fn take_another(&self) -> bool {
         match self {
             Self::Volume(error) => error.take_another(),

@@ -29,8 +29,8 @@ impl<T> Inbox<T> {
         !std::mem::replace(&mut state.owned, true)
     }
 
-    /// Takes all items. If there are none and `idle` is set, returns `None`, and the calling thread stops being the
-    /// owner.
+    /// Takes all queued items. `idle` means that the caller has no other work. If it is set and the queue is empty, the
+    /// result is `None`, and the calling thread stops being the owner.
     pub(crate) fn take(&self, idle: bool) -> Option<VecDeque<T>> {
         let mut state = self.state.lock();
         if state.queue.is_empty() && idle {

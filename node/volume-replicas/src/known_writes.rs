@@ -1,12 +1,12 @@
-//! Tracks the volumes in which this process knows the outcome of every write. Such a volume has no needles left over
-//! from failed writes. The sweep for those needles can therefore skip it, which saves reading the rows of all
-//! partitions (horizon-before-sweep).
+//! Tracks the volumes in which this process knows the outcome of every write. A failed write can leave a needle that no
+//! metadata row refers to. A background sweep searches for such needles, and has to read the rows of all partitions to
+//! do so (horizon-before-sweep). It can skip the volumes that are tracked here, because they contain no such needles.
 //!
-//! A volume is added to the set when this process creates it, and again when a sweep of the volume begins. Every write
-//! whose outcome this process does not know removes the volume from the set.
+//! The tracked volumes form a set. A volume is added to the set when this process creates it, and again when a sweep of
+//! the volume begins. Every write whose outcome this process does not know removes the volume from the set.
 //!
-//! Invariant: when in doubt, a volume is not in the set. So data that was written before this process started, by
-//! another node, or into a copy is always swept.
+//! Invariant: when in doubt, a volume is not in the set. Data is therefore always swept if it was written before this
+//! process started, if the write came from another node, or if it was copied here from another replica.
 
 use std::collections::BTreeSet;
 
@@ -15,12 +15,13 @@ use parking_lot::Mutex;
 
 use crate::replicas::Replicas;
 
-/// The volumes in which the outcome of every write is known. Only volumes that this node leads are in the set.
+/// The volumes in which the outcome of every write is known. The set contains only volumes whose primary is on this
+/// node.
 #[derive(Default)]
 pub(crate) struct KnownWrites(Mutex<BTreeSet<VolumeId>>);
 
 impl KnownWrites {
-    /// This process has created the volume and is its only writer.
+    /// Records that this process has created the volume and is its only writer.
     pub(crate) fn created(&self, volume: VolumeId) {
         self.0.lock().insert(volume);
     }
@@ -35,7 +36,8 @@ impl KnownWrites {
     }
 }
 
-/// An append whose outcome is not known. If it is dropped before `ended` is called, its needle may be in the volume.
+/// A guard for an append whose outcome is not known yet. If the guard is dropped before `ended` is called, the needle
+/// may or may not have been written, so the volume is removed from the set.
 pub(crate) struct UnknownAppend<'a> {
     writes: &'a KnownWrites,
     volume: VolumeId,
@@ -58,13 +60,14 @@ impl Drop for UnknownAppend<'_> {
 }
 
 impl Replicas {
-    /// Records that a needle of this volume may be left without a row, now or later.
+    /// Records that this volume may contain, now or later, a needle that no metadata row refers to.
     pub fn write_is_unknown(&self, volume: VolumeId) {
         self.inner.known_writes.forget(volume);
     }
 
     /// Returns the volumes among `led` that may contain needles of failed writes. Call it before searching for such
-    /// needles, and pass all volumes that this node leads. The next call reports only writes that fail after this call.
+    /// needles, and pass as `led` all volumes whose primary is on this node. The next call reports only writes that
+    /// fail after this call.
     pub fn with_unknown_writes(&self, led: &[VolumeId]) -> Vec<VolumeId> {
         let led: BTreeSet<VolumeId> = led.iter().copied().collect();
         let mut known = self.inner.known_writes.0.lock();

@@ -2,13 +2,17 @@
 //! is committed when all replicas have its bytes. Replicas are sealed at an agreed length (seal-keeps-acknowledged),
 //! and repaired by copying ranges.
 //!
-//! `protocol` is pure and makes the decisions; the rest is a thin shell over the files of `meridian-volume` and the
-//! bulk port. A `ReplicaDirectory`, which the control group implements, says where replicas are. Mirrors in other
-//! datacenters belong to the replication driver. See docs/architecture.md and docs/formats/replica-calls.md.
+//! The module `protocol` makes the decisions and performs no I/O. The other modules are a thin shell around it: they
+//! access the files through `meridian-volume`, and call other nodes at their bulk port. A `ReplicaDirectory`, which the
+//! control group implements, says where replicas are. Mirrors in other datacenters are maintained by the replication
+//! driver, not by this crate. See docs/architecture.md and docs/formats/replica-calls.md.
+//!
+//! The numbered promises below are listed in docs/rules.md.
 //!
 //! Invariants:
 //! - An append is acknowledged when it is durable on every replica, in order (promise 1, seal-keeps-acknowledged).
-//! - Within an epoch every offset has one content; a fenced primary never acknowledges late.
+//! - Within an epoch, no offset is written with two different contents. A primary acknowledges no append after it has
+//!   been fenced.
 //! - A needle that fails its checksum is read from another replica and repaired, never served (promise 8).
 
 mod call;

@@ -1,7 +1,7 @@
 //! The peers of this node: their addresses, their recent failures, and pools of connections to each.
 //!
-//! Invariants: appends and reads have separate connections, so that reads never delay an append; every call names this
-//! node and the one it is for.
+//! Invariants: appends and reads have separate connections, so that reads never delay an append; every call names its
+//! sender and its destination node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -20,10 +20,11 @@ use crate::client::{PeerClient, Pieces, SharedClient};
 use crate::directory::{Placement, ReplicaDirectory};
 use crate::error::PeerError;
 
-/// Largest response that carries no needle.
+/// Maximum size of a response that contains no needle data, in bytes.
 pub(crate) const SMALL_RESPONSE_SIZE_MAX: usize = 64 << 10;
 
-/// How long a node that failed gets no new volumes and is read last; by then gossip has detected a lasting failure.
+/// For this long after a failure, a node gets no new volumes, and reads try it last. If the failure lasts longer,
+/// gossip has detected it by then.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -38,8 +39,8 @@ pub(crate) struct Peers {
     identity: Option<Identity>,
     directory: OnceLock<Arc<dyn ReplicaDirectory>>,
     clients: Mutex<HashMap<(NodeId, Lane), (String, SharedClient)>>,
-    /// Nodes that recently did not respond or failed an append, and when; at most one entry for each node of the
-    /// datacenter.
+    /// Nodes that recently did not respond or failed an append, with the time of the failure. There is at most one
+    /// entry for each node of the datacenter.
     suspects: Mutex<HashMap<NodeId, Instant>>,
     /// Nodes that were recently too slow for an append.
     slow: Mutex<HashMap<NodeId, Instant>>,
@@ -98,7 +99,7 @@ impl Peers {
         self.suspects.lock().insert(node, Instant::now());
     }
 
-    /// Whether a node was recently too slow for an append: new volumes avoid it where another node is available.
+    /// Whether a node was recently too slow for an append. New volumes avoid such a node if another node is available.
     pub(crate) fn is_slow(&self, node: NodeId) -> bool {
         self.slow.lock().get(&node).is_some_and(|at| at.elapsed() < SUSPECT_FOR)
     }
@@ -148,7 +149,7 @@ impl Peers {
         response
     }
 
-    /// As `request`, for responses in JSON.
+    /// Like `request`, but decodes the response as JSON.
     pub(crate) async fn request_from<T: DeserializeOwned>(
         &self,
         node: NodeId,

@@ -5,8 +5,8 @@
 //! secondaries, and writes and syncs it locally at the same time. One sync per replica therefore serves all these
 //! appends, and the next batch is sent before the previous one is acknowledged.
 //!
-//! Invariants: an append succeeds only on the core's `Commit`, in the order of the offsets; after the first failure all
-//! waiting and later appends are refused.
+//! Invariants: an append succeeds only when the core returns `Effect::Commit` for it; appends succeed in the order of
+//! their offsets; after the first failure all waiting and later appends are refused.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ const QUEUE_KIB_MAX: usize = 64 << 10;
 /// Maximum number of needles in one batch. Each needs three buffers of the vectored write, and Linux allows 1024
 /// buffers.
 const BATCH_NEEDLES_MAX: usize = 256;
-/// A batch of this many bytes accepts no further needle.
+/// No further needle is added to a batch once it has reached this many bytes.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Longest delay until secondaries learn the committed length.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
@@ -64,7 +64,7 @@ enum Item {
 struct Work {
     core: Primary,
     waiting: VecDeque<Append>,
-    /// Uncommitted batches by their ends, with the appends that wait for them.
+    /// Uncommitted batches, keyed by their end offsets, with the appends that wait for them.
     batches: BTreeMap<u64, Sent>,
     failed: Option<String>,
     notify_due: bool,
@@ -73,7 +73,8 @@ struct Work {
 struct Sent {
     batch: Batch,
     waiting: Vec<(Append, Appended)>,
-    /// The spans of sampled requests. Each ends when the batch is durable on its node.
+    /// The trace spans of sampled requests, one per request and replica. A span ends when the batch is durable on that
+    /// replica's node.
     spans: Vec<(NodeId, Span)>,
 }
 
@@ -121,7 +122,8 @@ impl PrimaryReplica {
         replica
     }
 
-    /// Appends a needle; durable on all replicas on return. If the caller cancels, the needle may still be appended.
+    /// Appends a needle. On success, it is durable on all replicas. If the caller cancels, the needle may still be
+    /// appended.
     pub(crate) async fn append(
         self: &Arc<Self>,
         key: NeedleKey,
@@ -182,7 +184,7 @@ impl PrimaryReplica {
         }
     }
 
-    /// Places the waiting appends as one batch.
+    /// Combines waiting appends into one batch, assigns their offsets, and starts to replicate the batch.
     fn send_batch(self: &Arc<Self>, work: &mut Work) {
         let (mut taken, mut bytes) = (0, 0);
         while taken < work.waiting.len() && taken < BATCH_NEEDLES_MAX && bytes < BATCH_BYTES_MAX {
@@ -217,7 +219,7 @@ impl PrimaryReplica {
         }
     }
 
-    /// One span for each replica of a sampled request's bytes.
+    /// If the request is sampled for tracing, starts one span for each replica of the volume.
     fn replica_spans(&self, parent: &Parent) -> Vec<(NodeId, Span)> {
         if !parent.is_on() {
             return Vec::new();
@@ -340,7 +342,8 @@ impl PrimaryReplica {
                     if let PeerError::Refused { refusal, .. } = &error
                         && !matches!(refusal, Refusal::WrongEpoch { .. })
                     {
-                        // The node's disk or file has failed. `WrongEpoch` only means that a seal has fenced it.
+                        // A refusal means that the node's disk or file has failed. The exception is `WrongEpoch`, which
+                        // only means that a seal has fenced the replica.
                         peers.suspect(node);
                     }
                     Event::LinkFailed { node, reason: error.to_string() }

@@ -1,14 +1,15 @@
-//! The protocol between the replicas of a volume, pure: events in, effects out. No clock, no randomness, no I/O.
+//! The protocol between the replicas of a volume. It consists of pure state machines that take events and return
+//! effects. They use no clock, no randomness and no I/O.
 //!
 //! The primary orders batches and sends each to every secondary at the same offset; a batch is committed when it is
-//! durable on all of them. There are no majorities: if one replica fails, the volume accepts no more appends and is
-//! sealed, and the writer switches to another volume. Any complete replica therefore has everything that was ever
-//! acknowledged.
+//! durable on all of them. The protocol uses no majority quorums: if one replica fails, the volume accepts no more
+//! appends and is sealed, and the writer switches to another volume. Any complete replica therefore has everything that
+//! was ever acknowledged.
 //!
-//! There are two fencing tokens. The epoch, durable on every replica, ends a volume's appends permanently
-//! (seal-keeps-acknowledged). The session, which is the boot counter of the primary's node, distinguishes the current
-//! process of the primary from earlier ones, so that their delayed messages are refused. Within an epoch every offset
-//! is therefore written with one content only.
+//! There are two fencing tokens. The first is the epoch, which is durable on every replica. Raising it stops all
+//! appends to the volume permanently (seal-keeps-acknowledged). The second is the session, which is the boot counter of
+//! the primary's node. It distinguishes the current process of the primary from earlier ones, so that delayed messages
+//! of an earlier process are refused. Within an epoch, no offset is therefore written with two different contents.
 
 pub mod primary;
 pub mod sealing;
@@ -23,9 +24,11 @@ use serde::{Deserialize, Serialize};
 pub const WINDOW_BATCHES_MAX: usize = 4;
 /// A primary starts no further batch while this many bytes wait for their acknowledgement.
 pub const WINDOW_BYTES_MAX: u64 = 32 << 20;
-/// How often a secondary may lose one session before it counts as failed.
+/// Maximum number of times that a primary starts its session on one secondary. A secondary loses the session when it
+/// restarts. If it also loses the session of the last attempt, it counts as failed.
 pub const BEGIN_ATTEMPTS_MAX: u32 = 4;
 
-/// Identifies one process of a primary: its node's boot counter. A later process has a greater one.
+/// Identifies one process of a primary. The value is the boot counter of its node, so a later process has a greater
+/// value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Session(pub u64);

@@ -1,7 +1,8 @@
-//! Reads: from the local replica if possible, else from another node, with a second request when the first is slow.
+//! Reads needles, from the local replica if possible, and otherwise from another node. If that node is slow, the same
+//! request is also sent to the next replica.
 //!
-//! Invariants: bytes that fail their checksum are never returned: they are read from another replica, and repaired
-//! here; only a complete replica can report that a needle does not exist.
+//! Invariants: bytes that fail their checksum are never returned. They are read from another replica instead, and the
+//! local replica is repaired. Only a complete replica can report that a needle does not exist.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -45,7 +46,8 @@ impl Replicas {
         Ok(bytes)
     }
 
-    /// Returns the first bytes of a needle's data, verified, at most `size_max` of them, and the size of all its data.
+    /// Returns the first `size_max` bytes of a needle's data, or all of the data if it is shorter, with the checksum
+    /// verified. Also returns the full size of the data.
     ///
     /// # Errors
     /// As `read`.
@@ -95,8 +97,8 @@ impl Inner {
         if useless { None } else { self.peers.placement(fid.volume) }
     }
 
-    /// Requests the data from the other replicas in turn: the next one when the previous one fails or is slow. Returns
-    /// the first valid response.
+    /// Requests the data from the other replicas in turn. The next replica is called when the previous one fails or is
+    /// slow. Returns the first valid response.
     async fn request_hedged(
         &self,
         fid: Fid,

@@ -1,5 +1,5 @@
-//! Repairs the damaged ranges of a replica: with the bytes of another replica of this datacenter, or of a mirror in
-//! another one.
+//! Repairs the damaged ranges of a replica. The intact bytes come from another replica of this datacenter, or from a
+//! mirror in another datacenter.
 //!
 //! Invariants: only verified needles are written; a range that no copy can provide stays listed as damaged.
 
@@ -29,8 +29,8 @@ impl Replicas {
             let is_in_part = |range: &&DamagedRange| part.contains(&range.offset);
             let ranges: Vec<&DamagedRange> = status.damaged.iter().filter(is_in_part).collect();
             if !inner.repair_part(&placement, &status, part.clone()).await && ranges.len() > 1 {
-                // No single copy has the whole part intact. Try each range alone, because different copies may have
-                // different needles intact.
+                // A part combines adjacent damaged ranges, and no single copy has this whole part intact. Try each
+                // range alone, because different copies may have different needles intact.
                 for range in ranges {
                     inner.repair_part(&placement, &status, range.offset..range.offset + range.length).await;
                 }

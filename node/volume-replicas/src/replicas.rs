@@ -1,4 +1,5 @@
-//! All replicas of a datacenter's volumes: append, read and delete, on whichever node they are.
+//! The entry point of this crate. `Replicas` appends, reads and deletes needles in any volume of this datacenter,
+//! regardless of which nodes store the volume.
 //!
 //! The control group, not this module, places volumes and decides when to seal one. A volume without other replicas is
 //! written directly to its file, at no extra cost.
@@ -31,7 +32,7 @@ use crate::primary_replica::PrimaryReplica;
 use crate::protocol::Session;
 use crate::secondary_replica::SecondaryReplica;
 
-/// Maximum memory for request bodies on the serving side, in KiB.
+/// Maximum total memory for the bodies of requests that this node receives, in KiB.
 const BODIES_KIB_MAX: usize = 256 << 10;
 
 /// Timeouts for calls to other replicas.
@@ -47,7 +48,7 @@ pub struct ReplicaTimings {
     pub call_max: Duration,
     /// How long a seal waits for replicas that do not respond.
     pub fence_max: Duration,
-    /// The same for nodes that gossip considers dead.
+    /// How long a seal waits for a replica whose node gossip considers dead.
     pub fence_silent_max: Duration,
 }
 
@@ -93,7 +94,8 @@ pub(crate) struct Inner {
 }
 
 impl Replicas {
-    /// Without an identity only local replicas can be used.
+    /// `identity` is this node's TLS identity. Without it, other nodes can't be called, and only local replicas can be
+    /// used.
     pub fn new(config: ReplicasConfig, identity: Option<Identity>, volumes: Arc<VolumeSet>) -> Self {
         let peers = Arc::new(Peers::new(config.local, identity));
         let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
@@ -113,17 +115,17 @@ impl Replicas {
         }
     }
 
-    /// Sets the directory, once; until then only volumes without other replicas can be used.
+    /// Sets the replica directory. Call it only once. Until then, only volumes without other replicas can be used.
     pub fn attach(&self, directory: Arc<dyn ReplicaDirectory>) {
         self.inner.peers.attach(directory);
     }
 
-    /// Appends a needle at the volume's primary; durable on every replica of this datacenter on return, together with
-    /// everything appended before it.
+    /// Appends a needle at the volume's primary. On success, the needle and everything appended before it are durable
+    /// on every replica of this datacenter.
     ///
     /// # Errors
-    /// If `take_another` is true, the caller may append to another volume at once, and reports the failed one to
-    /// control. After any error it is unknown whether the needle is in the volume.
+    /// If `take_another` is true, the caller may append to another volume at once, and reports the failed volume to the
+    /// control group. After any error it is unknown whether the needle is in the volume.
     pub async fn append(
         &self,
         volume: VolumeId,
@@ -145,11 +147,11 @@ impl Replicas {
         Ok(appended)
     }
 
-    /// Deletes a needle on every replica; durable on the replicas that responded.
+    /// Deletes a needle on every replica. On return, the delete is durable on each replica that did not fail.
     ///
     /// # Errors
-    /// The error of the first replica that failed; the others have deleted the needle. `NoSuchVolume` when no node of
-    /// this datacenter has the volume.
+    /// The error of the first replica that failed. Replicas that did not fail have deleted the needle. `NoSuchVolume`
+    /// when no node of this datacenter has the volume.
     pub async fn delete(&self, fid: Fid) -> Result<(), ReplicaError> {
         let Inner { volumes, peers, config, .. } = &*self.inner;
         let role = volumes.role(fid.volume);
@@ -202,7 +204,8 @@ impl Replicas {
         &self.inner.volumes
     }
 
-    /// Ensures that no later append to a volume of this node gets a stamp up to `t` (closed-before-watermark).
+    /// Ensures that every later append to a volume of this node gets a stamp greater than `t`
+    /// (closed-before-watermark).
     pub fn close_through(&self, t: Timestamp) {
         self.inner.volumes.close_through(t);
     }
@@ -232,7 +235,8 @@ impl Replicas {
     /// Creates the file of a new volume (`Stage::Creating`) on one of its nodes; durable on return. May be repeated.
     ///
     /// # Errors
-    /// The node's error; `NoSuchVolume` from a peer that has not applied the registration yet.
+    /// The error of that node. A peer refuses with `NoSuchVolume` if it has not yet applied the registry entry that
+    /// creates the volume.
     pub async fn create_on(&self, placement: &Placement, node: NodeId) -> Result<(), ReplicaError> {
         let Inner { peers, config, .. } = &*self.inner;
         if node == config.local.node {
@@ -257,7 +261,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Returns the primary of a volume whose primary replica is on this node.
+    /// Returns the `PrimaryReplica` of a volume, and starts it on first use. This node must be the volume's primary.
     pub(crate) fn primary(&self, volume: VolumeId) -> Result<Arc<PrimaryReplica>, ReplicaError> {
         let mut primaries = self.primaries.lock();
         if let Some(primary) = primaries.get(&volume) {
@@ -280,7 +284,8 @@ impl Inner {
         Ok(primary)
     }
 
-    /// Returns the secondary of a volume whose secondary replica is on this node.
+    /// Returns the `SecondaryReplica` of a volume, and creates it on first use. This node must be one of the volume's
+    /// secondaries.
     pub(crate) fn secondary(&self, volume: VolumeId) -> Result<Arc<SecondaryReplica>, VolumeError> {
         let mut secondaries = self.secondaries.lock();
         if let Some(secondary) = secondaries.get(&volume) {
@@ -328,7 +333,8 @@ impl Inner {
         }
     }
 
-    /// The other nodes with a replica: the primary first, nodes that recently did not respond last.
+    /// Returns the other nodes that have a replica. The primary comes first, but nodes that recently failed are moved
+    /// to the end.
     pub(crate) fn others(&self, placement: &Placement) -> Vec<NodeId> {
         let mut others: Vec<_> = placement.replicas().filter(|node| *node != self.config.local.node).collect();
         others.sort_by_key(|node| self.peers.is_suspect(*node)); // a stable sort keeps the order otherwise

@@ -1,4 +1,4 @@
-//! The serving side: `/v1/replica/` at the bulk port, for nodes of this datacenter only.
+//! Serves the calls under `/v1/replica/` at the bulk port. Only nodes of this datacenter may call.
 //!
 //! Invariants: a call is not processed before its certificate, cluster, datacenter and destination node are checked;
 //! the size of each body and of all bodies together is bounded.
@@ -31,8 +31,8 @@ use crate::secondary_replica::SecondaryCall;
 /// Largest range of a volume in one response.
 const RANGE_SIZE_MAX: u64 = 2 * meridian_volume::NEEDLE_SPAN_MAX;
 
-/// How long an append waits until this node has applied the registry entry that opens its volume, and the polling
-/// interval.
+/// An append waits at most `OPENED_WAIT` for this node to apply the registry entry that opens its volume. It checks
+/// every `OPENED_PAUSE`.
 const OPENED_WAIT: Duration = Duration::from_secs(1);
 const OPENED_PAUSE: Duration = Duration::from_millis(10);
 
@@ -163,7 +163,7 @@ impl Inner {
         Err(Refusal::OtherCertificate(call.from))
     }
 
-    /// Whether a certificate, which the handshake has verified, belongs to that node of this datacenter.
+    /// Whether a certificate, which the handshake has verified, belongs to `node` of this datacenter.
     fn is_of(&self, certificate: &CertificateDer<'_>, node: NodeId) -> bool {
         let Some(address) = self.peers.directory().and_then(|directory| directory.node(node)) else { return false };
         let (Ok(parsed), Ok(name)) =
@@ -187,7 +187,7 @@ impl Inner {
             return Err(Refusal::NotPrimary(call.from));
         }
         let secondary = self.secondary(call.volume).map_err(|error| match error {
-            // Fenced or sealed: the refusal names the current epoch.
+            // The replica is fenced or sealed. Refuse with its current epoch.
             VolumeError::Sealed(_) => match self.volumes.state(call.volume) {
                 Some(status) => Refusal::WrongEpoch { current: status.header.epoch, requested: call.epoch },
                 None => Refusal::NoSuchVolume(call.volume),
@@ -221,7 +221,8 @@ impl Inner {
             error if error.take_another() => Refusal::TakeAnother(error.to_string()),
             error => Refusal::Failed(error.to_string()),
         })?;
-        // Only the calling node learns whether a row refers to this needle, so the volume must be swept.
+        // Only the calling node learns whether a metadata row refers to this needle. The volume must therefore be swept
+        // for unused needles (see `known_writes`).
         replicas.write_is_unknown(call.volume);
         json_of(&AppendedResponse { end_offset: appended.end_offset, stamp: appended.stamp.raw() })
     }
@@ -244,7 +245,7 @@ impl Inner {
         }
     }
 
-    /// Returns the whole body, with its share of the memory limit.
+    /// Reads the whole body. The returned permit counts the body against the memory limit until it is dropped.
     async fn body(&self, mut body: Incoming) -> Result<(Bytes, tokio::sync::OwnedSemaphorePermit), Refusal> {
         let size = body.size_hint().exact().ok_or_else(|| Refusal::Call("Content-Length is missing".to_owned()))?;
         if size > BATCH_SIZE_MAX as u64 {

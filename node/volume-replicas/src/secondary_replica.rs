@@ -1,7 +1,8 @@
-//! The shell of a secondary: performs the effects of `protocol::secondary` on the local file.
+//! The I/O side (shell) of a volume's secondary. It performs on the local file the effects that the state machine in
+//! `protocol::secondary` returns.
 //!
 //! Invariants: every needle is verified before a byte is written; at most `WINDOW_BATCHES_MAX` batches are held, and
-//! one is written at a time; success means durable.
+//! one is written at a time; a batch is acknowledged only when it is durable.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::inbox::Inbox;
 use crate::protocol::Session;
 use crate::protocol::secondary::{Effect, Event, Refused, Request, Secondary};
 
-/// A call of the primary.
+/// A call that the primary sends to a secondary.
 pub(crate) enum SecondaryCall {
     Begin { session: Session },
     Append { session: Session, offset: u64, committed: u64, data: Bytes },
@@ -36,7 +37,7 @@ struct Work {
     batches: HashMap<Request, Batch>,
 }
 
-/// See the module.
+/// A secondary of one volume: it verifies the primary's batches and writes them to the local file.
 pub(crate) struct SecondaryReplica {
     file: ReplicaFile,
     inbox: Inbox<Item>,
@@ -52,14 +53,14 @@ impl SecondaryReplica {
         Arc::new(Self { file, inbox: Inbox::new(), work: Mutex::new(work), runtime: Handle::current() })
     }
 
-    /// Performs a call and returns the durable end.
+    /// Performs a call and returns the offset up to which this replica is durable.
     pub(crate) async fn call(self: &Arc<Self>, epoch: Epoch, call: SecondaryCall) -> Result<u64, Refused> {
         let (response, outcome) = oneshot::channel();
         self.put(Item::Call { epoch, call, response });
         outcome.await.unwrap_or_else(|_| Err(Refused::Failed("the node is shutting down".to_owned())))
     }
 
-    /// The volume's new epoch is durable here.
+    /// Refuses all waiting and later batches. Called once the volume's new epoch is durable on this node.
     pub(crate) fn fenced(self: &Arc<Self>, epoch: Epoch) {
         self.put(Item::Fenced { epoch });
     }

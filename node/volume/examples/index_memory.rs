@@ -1,12 +1,13 @@
-//! Measures what the index of one volume costs: bytes of memory for each live needle, while the volume is open and
-//! after it is sealed, and how long a start takes from the index journal and from the data alone.
+//! Measures the cost of the index of one volume. It prints the memory per live needle, both while the volume is open
+//! and after it is sealed. It also prints how long the volume takes to open, once with its index journal and once with
+//! only its data file.
 //!
 //! ```text
 //! cargo run -p meridian-volume --example index_memory -- [NEEDLES] [DIRECTORY]
 //! ```
 //!
-//! 10 million needles of 8 bytes by default, some 560 MB of files in DIRECTORY (or a temporary one). Memory is measured
-//! as the process's resident set. Invariants: none.
+//! By default it writes 10 million needles of 8 bytes, which take about 560 MB. The files are created in DIRECTORY, or
+//! in a temporary directory. Memory is measured as the process's resident set. Invariants: none.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,7 +48,7 @@ async fn measure(directory: &Path, needles: u64) {
         volume,
         generation: FileGeneration(0),
         epoch: Epoch(1),
-        // This code makes the file a primary, which accepts batches of any size.
+        // With this replica code the file is a primary replica, which accepts batches of any size.
         code: "001".parse().expect("a code"),
     };
     let open =

@@ -1,13 +1,13 @@
 //! Preallocates space in an open volume by writing zeros after its last needle. The next needles overwrite them.
 //!
 //! On ext4, a sync of a few KiB needs only two thirds of the CPU and of the time if the file system does not have to
-//! record a new length and new extents. A small batch that reaches the end of the previous zeros therefore writes new
-//! ones after itself, so that those bytes are written twice. Large batches write no zeros, because the extra writes
-//! would cost more than they save.
+//! record a new length and new extents. A small batch that reaches the end of the previous zeros therefore writes more
+//! zeros after itself. The cost is that this part of the file is written twice: first with zeros, then with needles.
+//! Large batches write no zeros, because the extra writes would cost more than they save.
 //!
 //! Invariants: the file has nothing but zeros after the last batch; code that truncates a file that will be appended to
-//! again calls `cut`. The zeros are removed at a clean stop, at a seal, and by the next start, which treats them like
-//! any other torn end.
+//! again calls `cut`. The zeros are removed at a clean stop, at a seal, and at the next start after a crash, which
+//! truncates them like the remains of a torn write.
 
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,12 +21,13 @@ const BATCH_BYTES_MAX: u64 = 64 << 10;
 
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// The end of the zeros. Only the thread that writes the needles changes it.
+/// The file offset at which the zeros end. Only the thread that writes the needles changes it.
 #[derive(Debug, Default)]
 pub(crate) struct Ahead(AtomicU64);
 
 impl Ahead {
-    /// The zeros to write after a batch for `start..end`.
+    /// Returns the zeros to write after a batch that occupies `start..end`. The result is empty if the batch is large,
+    /// or if it fits into the existing zeros.
     pub(crate) fn behind(&self, start: u64, end: u64) -> Vec<IoSlice<'static>> {
         if end - start > BATCH_BYTES_MAX || end <= self.0.load(Ordering::Relaxed) {
             return Vec::new();
@@ -41,7 +42,7 @@ impl Ahead {
         }
     }
 
-    /// Records that the file is truncated to its needles. Returns whether there were zeros.
+    /// Records that the caller truncates the file after its last needle. Returns whether there were zeros.
     pub(crate) fn cut(&self) -> bool {
         self.0.swap(0, Ordering::Relaxed) > 0
     }

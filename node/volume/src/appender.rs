@@ -1,12 +1,13 @@
 //! The thread that appends to a volume without other replicas in this datacenter.
 //!
-//! It takes everything that waits in its queue as one batch, which `ReplicaFile` stamps, writes, syncs once and
-//! commits, in the same way as for a replicated volume. Then it responds, in the queue's order
-//! (seal-keeps-acknowledged). The queue is bounded in needles and in bytes; further callers wait.
+//! The thread takes all appends that wait in its queue as one batch. `ReplicaFile` stamps the batch, writes it, syncs
+//! it once and commits it, in the same way as for a replicated volume. Then the thread responds to the appends in the
+//! order of the queue (seal-keeps-acknowledged). The queue limits both the number of needles and their total size. When
+//! it is full, callers wait.
 //!
 //! Invariants:
 //! - A batch is written only when the previous one is durable. A flag in its first needle marks the start of the batch,
-//!   so that the next start can distinguish a torn batch from damage (`scan::cut_at`).
+//!   so that crash recovery can distinguish a torn batch from damage (`scan::cut_at`).
 //! - An append succeeds only when it is durable; none succeeds after a failed write or sync (failed-sync-is-final).
 //! - Stamps rise with the offsets, and each is greater than every timestamp that `close_through` received before it
 //!   (closed-before-watermark).
@@ -33,7 +34,7 @@ const QUEUE_KIB_MAX: u32 = 64 << 10;
 /// Maximum number of needles in one group commit. Each needs three buffers of the vectored write, and Linux allows 1024
 /// buffers.
 const BATCH_NEEDLES_MAX: usize = 256;
-/// A group commit of this many bytes accepts no further needle.
+/// No further needle is added to a group commit once it has reached this many bytes.
 const BATCH_BYTES_MAX: u64 = 16 << 20;
 
 const _: () = assert!(NEEDLE_SIZE_MAX / 1024 < QUEUE_KIB_MAX as usize, "the largest needle must fit into the queue");
@@ -96,7 +97,8 @@ impl Appender {
         outcome.await.unwrap_or_else(|_| Err(volume.refusal()))
     }
 
-    /// Lets the thread commit what is queued, and waits until it has ended. Blocks; not for async tasks.
+    /// Lets the thread commit what is queued, and waits until it has ended. Blocks, so it must not be called from an
+    /// async task.
     pub(crate) fn stop(&self) {
         let queue = self.queue.lock().take();
         if let Some(queue) = queue {

@@ -14,7 +14,7 @@ use crate::VolumeError;
 use crate::needle::{NeedleHeader, encode_front, span};
 use crate::volume::Volume;
 
-/// The offset of a needle, and the bytes before its data.
+/// The offset and stamp of a needle, and the bytes that precede its data: the header and the block table.
 pub(crate) struct NeedleSlot {
     pub(crate) offset: u64,
     pub(crate) stamp: Timestamp,
@@ -31,13 +31,13 @@ pub(crate) struct BatchLayout<'a> {
 }
 
 impl<'a> BatchLayout<'a> {
-    /// A commit whose first needle starts at `start`, in a file that may grow to `size_max` bytes.
+    /// Starts a group commit whose first needle starts at `start`, in a file that may grow to `size_max` bytes.
     pub(crate) fn new(volume: &'a Volume, clock: &'a HybridClock, size_max: u64, start: u64) -> Self {
         Self { volume, clock, size_max, offset: start, keys: HashSet::new() }
     }
 
-    /// Assigns the next needle's offset and stamp. `table` is the data's block table. May block while the clock makes
-    /// its upper bound durable.
+    /// Assigns the next needle's offset and stamp. `table` is the block table of `data`, which has one checksum per
+    /// block. May block while the clock makes its upper bound durable.
     ///
     /// # Errors
     /// `Full`, `KeyUsed`, `Clock`: the other needles of the commit are not affected.

@@ -2,8 +2,8 @@
 //!
 //! The index journal lists the needles. Each live needle is read from the device and verified. Deleted needles are
 //! skipped: their bytes may be gone (deletes-travel-first). Damaged headers, state files and journals are rewritten at
-//! once, because their content is also in memory or in the data file. Higher layers decide when each volume is read,
-//! and from where damaged needles are repaired.
+//! once, because their content is also in memory or in the data file. Higher layers decide when each volume is checked,
+//! and which copy is used to repair damaged needles.
 //!
 //! Invariants: a needle that fails its check is listed as damage, unless it was deleted meanwhile; a check adds nothing
 //! to the page cache.
@@ -27,11 +27,12 @@ use crate::volume::Volume;
 use crate::window::Window;
 use crate::{DamagedRange, VolumeError, VolumeSet, repair};
 
-/// Maximum number of index journal entries in one step. It bounds steps that pass mostly deleted needles.
+/// Maximum number of index journal entries in one step. It limits the duration of a step that finds mostly deleted
+/// needles, which don't count towards the step's byte limit.
 const ENTRIES_IN_STEP_MAX: usize = 1 << 20;
 
-/// Reads one volume again, step by step. Dropping it ends the work; a new check continues at the offset that was
-/// reached.
+/// Checks one volume, step by step. Dropping it stops the check. To resume, pass the last `CheckedPart::offset` to
+/// `VolumeSet::check`.
 pub struct VolumeCheck {
     volume: Arc<Volume>,
     journal: JournalReader,
@@ -49,7 +50,7 @@ pub struct CheckedPart {
     /// All live needles before this offset were checked.
     pub offset: u64,
     pub read_bytes: u64,
-    /// Needles that failed, and were not listed as damaged before.
+    /// The number of needles that failed the check and were not already listed as damaged.
     pub damaged: u64,
 }
 
@@ -64,12 +65,13 @@ impl VolumeSet {
         blocking(move || VolumeCheck::begin(volume, offset)).await
     }
 
-    /// The committed lengths of all volumes here, by id. These bytes are to be checked.
+    /// Returns the id and the committed length of every volume on this node. A check covers the bytes up to that
+    /// length.
     pub fn committed_lengths(&self) -> Vec<(VolumeId, u64)> {
         self.summaries().iter().map(|it| (it.volume, it.committed)).collect()
     }
 
-    /// The volumes here with damaged ranges: cheaper than `states`.
+    /// Returns the volumes on this node that have damaged ranges. This is cheaper than `states`.
     pub fn damaged_volumes(&self) -> Vec<VolumeId> {
         let is_damaged = |id: &VolumeId| self.opened(*id).is_ok_and(|volume| !volume.tail.lock().damaged.is_empty());
         self.summaries().iter().filter(|it| it.was_damaged).map(|it| it.volume).filter(is_damaged).collect()
@@ -88,7 +90,7 @@ impl VolumeSet {
         .await
     }
 
-    /// Makes the list of a volume's damaged ranges durable, so that the next start knows them.
+    /// Makes the list of a volume's damaged ranges durable, so that it survives a restart.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Disk`.
@@ -103,8 +105,8 @@ impl VolumeSet {
         .await
     }
 
-    /// Writes the index journal of a volume anew. Needed after the repair of a range with unknown needles, because the
-    /// journal does not list them.
+    /// Rebuilds the index journal of a volume from its data. Call it after repairing a damaged range whose needles were
+    /// unknown, because the journal does not list these needles.
     ///
     /// # Errors
     /// `NoSuchVolume`, `DiskFull`, `Disk`.
@@ -134,12 +136,13 @@ impl VolumeCheck {
         self.volume.id()
     }
 
-    /// Damaged journals, headers and state files that were written anew, so far.
+    /// The number of damaged journals, headers and state files that this check has rewritten so far.
     pub fn files_restored(&self) -> u64 {
         self.files_restored
     }
 
-    /// Checks about `size_max` bytes of live needles. `None` at the end of what is committed.
+    /// Checks about `size_max` bytes of live needles. The result has no `CheckedPart` once all committed bytes are
+    /// checked.
     ///
     /// # Errors
     /// `FileMissing`, `Disk`; `ShuttingDown`.
@@ -166,7 +169,8 @@ impl VolumeCheck {
             let (offset, size) = (place.offset(), span(place.length));
             let is_live = || volume.is_live(key, offset);
             if is_live() {
-                // The needle may have been deleted while it was read, and its space returned.
+                // Call `is_live` again after a failed check. The needle may have been deleted during the read, and its
+                // space returned to the file system.
                 if !is_whole(&volume, &mut window, key, place)? && is_live() {
                     let range = DamagedRange { offset, length: size, key: Some(key) };
                     part.damaged += u64::from(volume.note_damage(range));
@@ -219,7 +223,7 @@ fn header_of(volume: &Volume) -> FileHeader {
     FileHeader { identity: volume.identity, code: volume.code }
 }
 
-/// None when the journal is missing, or its header is damaged.
+/// Returns `None` if the journal is missing, or its header is damaged.
 fn open_journal(volume: &Volume) -> Result<Option<JournalReader>, VolumeError> {
     match JournalReader::open(&*volume.disk, &volume.files.index, &header_of(volume)) {
         Err(error) if error.is_not_found() => Ok(None),
@@ -249,8 +253,8 @@ fn is_whole(volume: &Volume, window: &mut Window, key: NeedleKey, place: NeedleL
     }
 }
 
-/// Writes a damaged header or state file anew, and restores the length of the data file. Needles in the lost part then
-/// fail their check. Returns how many files were damaged.
+/// Rewrites a damaged header or state file. If the data file is shorter than its committed length, extends it to that
+/// length. The needles in the lost part then fail their check. Returns how many files were damaged.
 fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     match volume.disk.open(&volume.files.data) {
         Err(error) if error.is_not_found() => return Err(VolumeError::FileMissing(volume.id())),
@@ -299,8 +303,8 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     Ok(restored)
 }
 
-/// Rewrites the deletes that a damaged journal has lost. A lost delete shows as a needle that is in neither the index
-/// nor the delete journal. Returns 1 if the journal was damaged.
+/// Rewrites the deletes that a damaged journal has lost. A delete was lost if the index journal lists a needle that is
+/// neither live in the index nor listed in the delete journal. Returns 1 if the journal was damaged.
 fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
     let header = header_of(volume);
     let count = volume.deletes.count();

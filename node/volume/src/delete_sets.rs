@@ -1,5 +1,5 @@
-//! Batch deletes of needles, and the number of deletes in each volume. Other holders of a volume compare that number
-//! before they copy its deletes.
+//! Deletes needles in batches, and reports the number of deletes in each volume. Other nodes that hold a copy of the
+//! volume use that number to see whether there are new deletes to fetch.
 //!
 //! Invariants: a batch is durable with one sync; needles that are already deleted are skipped, so that a batch may be
 //! repeated.
@@ -21,7 +21,8 @@ pub struct DeleteCount {
 
 impl VolumeSet {
     /// Deletes the needles with these keys; durable on return. `end_offset` is the greatest end offset of these
-    /// needles. A replica whose committed length is still below it refuses, because it would not find the needles.
+    /// needles. A replica refuses if its committed length is still below `end_offset`, because it would not find the
+    /// needles.
     ///
     /// # Errors
     /// `NoSuchVolume`; `Gap` when the replica is behind; `DiskFull`, `Failed` when the journal cannot be written.
@@ -46,7 +47,8 @@ impl VolumeSet {
         .await
     }
 
-    /// The volumes here that have deletes. Deletes that are still being written are not counted.
+    /// Returns the number of deletes for each volume on this node that has any. Deletes that are still being written
+    /// are not counted.
     pub fn delete_counts(&self) -> Vec<DeleteCount> {
         let count = |it: &Summary| DeleteCount {
             volume: it.volume,

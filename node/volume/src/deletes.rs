@@ -10,7 +10,7 @@
 //! ```
 //!
 //! An entry includes the needle's offset, so that it can only delete the needle that was there when it was written. All
-//! entries have the same size, so that the reader finds the next one after a damaged one.
+//! entries have the same size, so that a reader can skip a damaged entry and continue with the next.
 //!
 //! Invariants: a delete is durable before it succeeds; one sync serves all waiting deletes (group commit); the first
 //! delete creates the file.
@@ -50,7 +50,7 @@ pub(crate) struct DeleteJournal {
     waiting: Mutex<Vec<Waiting>>,
     /// Held during I/O by the one caller of `flush` that writes all queued deletes.
     end: Mutex<End>,
-    /// The count of `end` after the last `flush`.
+    /// A copy of `end.point.count` as of the last `flush`. It can be read without the lock.
     written_count: AtomicU64,
 }
 
@@ -85,7 +85,7 @@ pub fn encode_deletes(deletes: &[(NeedleKey, u64)]) -> Bytes {
     deletes.iter().flat_map(|(key, offset)| [key.0.to_le_bytes(), offset.to_le_bytes()]).flatten().collect()
 }
 
-/// None when the bytes are not a list of deletes.
+/// Returns `None` if the bytes are not a list of deletes.
 pub fn decode_deletes(bytes: &[u8]) -> Option<Vec<(NeedleKey, u64)>> {
     let (entries, rest) = bytes.as_chunks::<16>();
     let decode = |entry: &[u8; 16]| {
@@ -99,17 +99,18 @@ pub fn decode_deletes(bytes: &[u8]) -> Option<Vec<(NeedleKey, u64)>> {
 /// The result of `load`.
 pub(crate) struct LoadedDeletes {
     pub(crate) journal: DeleteJournal,
-    /// The deletes after the given position.
+    /// The deletes after the position `from` that was passed to `load`.
     pub(crate) deletes: Vec<Delete>,
     /// Entries that fail their checksum and are followed by valid ones.
     pub(crate) damaged: u64,
 }
 
 impl DeleteJournal {
-    /// Reads the journal after `from`, if there is one. The next delete overwrites a torn end.
+    /// Reads the entries after `from`. The journal file need not exist yet. If a crash left a torn write at the end of
+    /// the file, the next delete overwrites it.
     ///
     /// # Errors
-    /// `Disk`, also when the journal does not reach to `from`.
+    /// `Disk`, also if the journal ends before `from`.
     pub(crate) fn load(
         disk: Arc<dyn Disk>,
         path: PathBuf,
@@ -148,7 +149,7 @@ impl DeleteJournal {
         Ok(Self::load(self.disk.clone(), self.path.clone(), self.header, DeletesPoint::default())?.deletes)
     }
 
-    /// The deletes that the index knows of, in the order in which they were made. Reads them from the disk.
+    /// The deletes that have been applied to the index, in the order in which they were made. Reads them from the disk.
     pub(crate) fn read_applied(&self) -> Result<Vec<Delete>, DiskError> {
         let count = self.count() as usize;
         let mut deletes = self.read()?;
@@ -197,9 +198,9 @@ impl DeleteJournal {
         self.read().map_or(true, |deletes| deletes.contains(&(key, offset)))
     }
 
-    /// Overwrites the damaged entries with the `lost` deletes, and any remaining damaged entries with copies of valid
-    /// ones, so that no damage is left. Returns the deletes that did not fit. If the file is missing, the next delete
-    /// creates it.
+    /// Repairs the journal by overwriting its damaged entries with the `lost` deletes. If there are more damaged
+    /// entries than lost deletes, the rest are overwritten with a duplicate of a valid entry, so that no damage is
+    /// left. Returns the lost deletes that did not fit. If the file is missing, the next delete creates it.
     pub(crate) fn restore(&self, mut lost: Vec<Delete>) -> Result<Vec<Delete>, DiskError> {
         let mut end = self.end.lock();
         let file = match self.disk.open(&self.path) {
@@ -242,7 +243,8 @@ impl DeleteJournal {
 
     /// Makes all queued deletes durable, passes them to `apply`, and responds. Blocks on the disk.
     ///
-    /// Every caller of `enqueue` calls this; the first one writes for all, and the others find an empty queue.
+    /// Every caller of `enqueue` must call this function. The first caller writes the deletes of all of them, and the
+    /// others find an empty queue.
     pub(crate) fn flush(&self, apply: impl FnOnce(&[Delete])) {
         let mut end = self.end.lock();
         let waiting = std::mem::take(&mut *self.waiting.lock());
@@ -309,7 +311,7 @@ fn decode(identity: FileIdentity, position: u64, entry: &[u8]) -> Option<Delete>
     whole.then(|| (NeedleKey(u64_at(8)), u64_at(16)))
 }
 
-/// Adds the valid entries after `point` to `deletes`, and moves `point` to the end of the last one.
+/// Adds the valid entries after `point` to `deletes`, and moves `point` to the end of the last valid entry.
 fn read_entries(
     file: Arc<dyn DiskFile>,
     header: &FileHeader,

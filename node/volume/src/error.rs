@@ -34,7 +34,7 @@ pub enum VolumeError {
     NeedleTooLarge { size: usize, size_max: usize },
     #[error("key {key} is used in volume {volume} already")]
     KeyUsed { volume: VolumeId, key: NeedleKey },
-    /// Never written, deleted, or requested with a wrong cookie.
+    /// The needle was never written, has been deleted, or was requested with a wrong cookie.
     #[error("no needle {0:?}")]
     NoSuchNeedle(Fid),
     /// The needle may be in a damaged range: read another copy.

@@ -66,7 +66,8 @@ pub(crate) fn encode(kind: FileKind, header: &FileHeader) -> [u8; SIZE] {
     bytes
 }
 
-/// The header of a file, or a sentence that describes what is wrong with it.
+/// Reads the header of a file. The outer error is a disk error. The inner error describes what is wrong with the
+/// header.
 pub(crate) fn read(kind: FileKind, file: &dyn DiskFile) -> Result<Result<FileHeader, String>, DiskError> {
     let mut bytes = [0; SIZE];
     let read = file.read_at(&mut bytes, 0)?;

@@ -3,7 +3,7 @@
 //! Locks are taken in this order: the delete journal, the index journal, the index, the tail.
 //!
 //! Invariants: no lock is held while the sorted index is read, so that a slow disk delays only lookups in that index. A
-//! sorted index that can't be read is replaced by one in memory, from the journals.
+//! sorted index that can't be read is replaced by an index in memory, which is rebuilt from the journals.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ impl Volume {
     /// The location of a needle. Blocks.
     ///
     /// # Errors
-    /// `NoSuchNeedle`; `MaybeDamaged` when it may be in a range whose needles are unknown; `Disk`.
+    /// `NoSuchNeedle`; `MaybeDamaged` if the needle is not in the index, but the volume has a damaged range whose
+    /// needles are unknown; `Disk`.
     pub(crate) fn find(&self, fid: Fid) -> Result<NeedleLocation, VolumeError> {
         self.locate(fid.key)?.ok_or_else(|| self.missing(fid))
     }
@@ -68,7 +69,8 @@ impl Volume {
         }
     }
 
-    /// Whether the needle at `offset` is not deleted, as far as this node knows. Blocks.
+    /// Whether the needle with this key at `offset` is live, which means that this node knows of no delete for it.
+    /// Returns true if the lookup fails. Blocks.
     pub(crate) fn is_live(&self, key: NeedleKey, offset: u64) -> bool {
         self.locate(key).map_or(true, |found| found.is_some_and(|place| place.offset() == offset))
     }
@@ -92,7 +94,7 @@ impl Volume {
         if unknown { VolumeError::MaybeDamaged(fid) } else { VolumeError::NoSuchNeedle(fid) }
     }
 
-    /// Applies deletes that are durable. The caller holds the delete journal; blocks.
+    /// Applies durable deletes to the index. The caller must hold the lock of the delete journal. Blocks.
     pub(crate) fn apply_deletes(&self, deletes: &[Delete]) {
         let sorted = self.index.read().sorted().cloned();
         let in_file = sorted.map_or(Ok(Total::default()), |sorted| {
@@ -117,7 +119,8 @@ impl Volume {
         }
     }
 
-    /// Reads the index into memory, because `broken` can't be read. The caller holds the delete journal; blocks.
+    /// Rebuilds the index in memory from the journals, because the sorted index `broken` can't be read. The caller must
+    /// hold the lock of the delete journal. Blocks.
     fn read_index(&self, broken: &Arc<SortedIndex>, reason: &DiskError) -> Result<(), VolumeError> {
         let _journal = self.journal.lock();
         if !self.uses(broken) {
@@ -139,8 +142,9 @@ impl Volume {
         Ok(())
     }
 
-    /// Visits the needles and gaps before `committed`, in the order of their offsets: those that the index journal
-    /// lists, and after them those found in the data file. Returns the damaged ranges between them. Blocks.
+    /// Visits the needles and gaps of the committed part of the volume, in the order of their offsets. They are read
+    /// from the index journal. If the journal ends early, the rest is found by scanning the data file. Returns the
+    /// damaged ranges that the journal lists or the scan finds. Blocks.
     pub(crate) fn visit_entries(&self, visit: &mut dyn FnMut(Entry)) -> Result<Vec<DamagedRange>, DiskError> {
         let committed = self.committed();
         let header = FileHeader { identity: self.identity, code: self.code };

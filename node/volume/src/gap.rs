@@ -1,4 +1,5 @@
-//! The header of a gap: it stands in for a run of deleted needles, whose bytes may be gone.
+//! The header of a gap. A gap replaces a run of consecutive deleted needles, so that their space can be returned to the
+//! file system.
 //!
 //! ```text
 //!    0  checksum  u32  CRC32C of the gap's position and of everything after this field
@@ -9,11 +10,12 @@
 //!   16  zeros
 //! ```
 //!
-//! It has the size of a needle's header, so it fits in place of any needle. The bytes between it and `end` have no
-//! meaning: parts of them are holes, the others are what is left of the deleted needles. A reader that passes through
-//! a volume file continues at `end`, so offsets never change (offsets-never-move).
+//! The gap header has the same size as a needle header, so it fits in place of any needle. The bytes between it and
+//! `end` have no meaning: they are either holes in the file or remains of the deleted needles. A reader that scans a
+//! volume file skips to `end`, so offsets never change (offsets-never-move).
 //!
-//! Invariants: a gap covers only needles that are durably deleted; it is durable before any of their bytes is gone.
+//! Invariants: a gap covers only needles that are durably deleted; the gap header is durable before any bytes of these
+//! needles are removed.
 
 use meridian_types::limits::VOLUME_SIZE_MAX;
 
@@ -40,7 +42,8 @@ pub(crate) fn is_claimed(bytes: &[u8]) -> bool {
     bytes.len() >= NEEDLE_HEADER_SIZE && bytes[4..6] == MAGIC && bytes[6] == VERSION
 }
 
-/// Where the gap at `offset` ends. `bytes` start there; `None` if they are not a gap.
+/// Returns the end offset of the gap that starts at `offset`. `bytes` is the content of the file from `offset` on.
+/// Returns `None` if it does not start with a valid gap header.
 pub(crate) fn decode(identity: FileIdentity, offset: u64, bytes: &[u8]) -> Option<u64> {
     if !is_claimed(bytes) {
         return None;

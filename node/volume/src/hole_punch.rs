@@ -1,12 +1,13 @@
-//! Returns the space of deleted needles to the file system, in place: on each node's own disk, without traffic.
+//! Returns the space of deleted needles to the file system, by punching holes into the volume file. Each node does this
+//! on its own disk, without network traffic.
 //!
-//! Deleted needles that follow each other form a run. Its first bytes become the header of a gap (`gap`), and the whole
-//! file-system blocks after that header become a hole. So small needles free space too, once their neighbours are
-//! deleted. Offsets, the journals and all live needles stay as they are (offsets-never-move).
+//! Deleted needles that follow each other form a run. The first bytes of the run are overwritten with a gap header (see
+//! `gap`), and the whole file-system blocks after that header become a hole. So small needles free space too, once
+//! their neighbours are deleted. Offsets, the journals and all live needles stay as they are (offsets-never-move).
 //!
 //! Invariants:
-//! - A needle is part of a run only if the delete journal names it, and the index does not have it any more. Gaps that
-//!   were copied from another replica are listed in the index journal.
+//! - A needle is part of a run only if the delete journal names it, and the index does not have it any more. A run can
+//!   also include gaps that were copied from another replica. The index journal lists those.
 //! - The headers of gaps are durable before a hole is made. Until then the old needles can be read, so a crash at any
 //!   moment leaves a file that can be read from start to end.
 //! - Only sealed volumes and mirrors have gaps: in other volumes, crash recovery uses the needles at the end of the
@@ -34,13 +35,13 @@ const HOLE_SIZE_MAX: u64 = 4 << 20;
 /// Maximum number of holes in one step.
 const HOLES_IN_STEP_MAX: usize = 1024;
 
-/// Returns the space of one volume's deleted needles, step by step. Dropping it ends the work; a new `HolePunch`
-/// continues it.
+/// Returns the space of one volume's deleted needles, step by step. Dropping it stops the work. A new `HolePunch` for
+/// the same volume frees the rest.
 pub struct HolePunch {
     volume: Arc<Volume>,
     holes: VecDeque<Hole>,
-    /// The first step always syncs, because after a kill, gap headers that were written earlier may exist only in the
-    /// page cache.
+    /// False until the first step, which always syncs. If an earlier process was killed, the gap headers that it wrote
+    /// may exist only in the page cache.
     has_synced: bool,
 }
 
@@ -58,17 +59,19 @@ impl HolePunch {
     /// `Disk`; `Failed` and `Unsealed` when the volume's file must not be changed.
     pub(crate) fn plan(volume: Arc<Volume>) -> Result<Self, VolumeError> {
         check_takes_holes(&volume)?;
-        // Skip the packed part of the volume. Its space is freed by packing it again.
+        // Skip the part of the volume that was moved to a packed file (see `packing`). Its space is freed by packing it
+        // again.
         let packed = volume.file.packed_through();
         let runs = deleted_runs(&volume)?.into_iter().filter(|run| run.start >= packed);
         let holes = runs.flat_map(holes_of).collect();
         Ok(Self { volume, holes, has_synced: false })
     }
 
-    /// Frees about `size_max` bytes; returns how many, which includes bytes that were free already. `None` at the end.
+    /// Punches holes of about `size_max` bytes in total. Returns their size, which includes bytes that were already
+    /// free. Returns `None` when no holes are left to punch.
     ///
     /// # Errors
-    /// `NoHoles` when the file system can't do it; `DiskFull`: try again later; `Failed`; `Disk`.
+    /// `NoHoles` when the file system does not support holes; `DiskFull`: try again later; `Failed`; `Disk`.
     pub async fn step(&mut self, size_max: u64) -> Result<Option<u64>, VolumeError> {
         let (mut step, mut size) = (Vec::new(), 0);
         while size < size_max && step.len() < HOLES_IN_STEP_MAX {
@@ -148,7 +151,8 @@ fn finish(volume: &Volume) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// The runs of deleted needles, in order; none touches the next one. Reads both journals of the volume; blocks.
+/// Returns the runs of deleted needles, ordered by offset. Adjacent runs are merged. Reads both journals of the volume;
+/// blocks.
 pub(crate) fn deleted_runs(volume: &Volume) -> Result<Vec<Range<u64>>, VolumeError> {
     let committed = volume.committed();
     let mut deletes: Vec<(u64, u64)> =

@@ -1,11 +1,11 @@
 //! The location of each live needle of a volume: key → offset and length.
 //!
-//! New needles are in memory, in a hash table: at most 39 bytes per needle (16 for the entry and 1 control byte, in a
-//! table that is at worst 7/16 full). The needles of a sealed volume or a mirror move to a sorted file (`sorted_index`,
-//! `sorting`), where a needle takes a sixth of a byte of memory.
+//! New needles are in memory, in a hash table that uses at most 39 bytes per needle (16 for the entry and 1 control
+//! byte, in a table that is at worst 7/16 full). The needles of a sealed volume or a mirror move to a sorted file
+//! (`sorted_index`, `sorting`), which needs only a sixth of a byte of memory per needle.
 //!
-//! Invariants: an entry names a committed needle; offsets are multiples of 8 and fit 32 bits of 8-byte units; a volume
-//! that accepts appends has its whole index in memory.
+//! Invariants: an entry names a committed needle; offsets are multiples of 8, and an offset divided by 8 fits into 32
+//! bits; a volume that accepts appends has its whole index in memory.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use crate::sorted_index::SortedIndex;
 
 /// A volume that has stopped growing gets a new sorted file if it has more needles than this in memory.
 const IN_MEMORY_MAX: u64 = 1024;
-/// The same limit for a growing mirror. Half the number of needles in its sorted file applies instead, if that is
-/// larger.
+/// A growing mirror gets a new sorted file if its needles in memory exceed both this number and half the number of
+/// needles in its current sorted file.
 const GROWING_IN_MEMORY_MAX: u64 = 64 << 10;
 
 /// The offset of a needle, and the length of its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NeedleLocation {
-    /// In units of 8 bytes; 0 is the file header, so no needle has it.
+    /// The offset divided by 8. It is never 0, because the file header is at offset 0.
     unit: u32,
     pub(crate) length: u32,
 }
@@ -80,9 +80,11 @@ pub(crate) struct Index {
     in_memory: HashMap<u64, NeedleLocation>,
     sorted: Option<Arc<SortedIndex>>,
     total: Total,
-    /// Deleted needles that have not arrived yet, by key and offset: at most as many as the volume has needles.
+    /// Early deletes: the key and offset of each needle whose delete arrived before the needle itself. The size of the
+    /// set is bounded by the number of needles in the volume.
     early: HashSet<(u64, u64)>,
-    /// The deletes since a new sorted file was begun: at most as many as the volume has needles.
+    /// The deletes that arrive while a new sorted file is being written. The length of the list is bounded by the
+    /// number of needles in the volume.
     noted: Option<Vec<Delete>>,
 }
 
@@ -102,7 +104,8 @@ impl Index {
     }
 
     /// Whether the live needle with this key is the one at `offset`. If the sorted file can't be read, returns true.
-    /// Other users of the volume may have to wait for that read, so frequent lookups use `Volume::locate`.
+    /// The caller holds the lock of the index while the sorted file is read, which may delay other users of the volume.
+    /// For that reason, frequent lookups use `Volume::locate`.
     pub(crate) fn is_at(&self, key: NeedleKey, offset: u64) -> bool {
         let place = match (self.in_memory(key), self.sorted()) {
             (None, Some(sorted)) => match sorted.get(key) {
@@ -122,8 +125,8 @@ impl Index {
         }
     }
 
-    /// Adds a needle; a later needle replaces an earlier one with the same key. One that was deleted before it arrived
-    /// is not added.
+    /// Adds a needle; a later needle replaces an earlier one with the same key. A needle is not added if its delete has
+    /// arrived before it.
     pub(crate) fn insert(&mut self, key: NeedleKey, place: NeedleLocation) {
         if !self.early.is_empty() && self.early.remove(&(key.0, place.offset())) {
             return;
@@ -164,7 +167,7 @@ impl Index {
         !self.early.is_empty()
     }
 
-    /// Ends the volume permanently: removes the needles at and after `end`.
+    /// Removes the needles at and after `end`. Called when `end` becomes the final length of the volume.
     pub(crate) fn end_at(&mut self, end: u64) -> Result<(), DiskError> {
         // Drop the early deletes, because no more needles will arrive.
         self.early = HashSet::new();
@@ -183,7 +186,7 @@ impl Index {
         Ok(())
     }
 
-    /// Whether a new sorted file is worth writing. `grows`: more needles are arriving.
+    /// Whether a new sorted file is worth writing. `grows` is true if the volume is still receiving needles.
     pub(crate) fn wants_sorting(&self, grows: bool) -> bool {
         let (in_memory, in_file) = (self.in_memory.len() as u64, self.sorted().map_or(0, |it| it.total().needles));
         let in_memory_max = if grows { GROWING_IN_MEMORY_MAX.max(in_file / 2) } else { IN_MEMORY_MAX };
@@ -191,24 +194,25 @@ impl Index {
         in_memory > in_memory_max || (in_file > IN_MEMORY_MAX && live_in_file < in_file / 2)
     }
 
-    /// Notes the deletes from now on, for `replace_sorted`.
+    /// Starts to record deletes, so that they can be applied to a new sorted file before `replace_sorted` is called.
     pub(crate) fn note_deletes(&mut self) {
         self.noted = Some(Vec::new());
     }
 
-    /// The deletes since `note_deletes` was called for this index. They are not noted any more.
+    /// Stops recording deletes, and returns those recorded since `note_deletes`. Returns `None` if this index was not
+    /// recording.
     pub(crate) fn noted_deletes(&mut self) -> Option<Vec<Delete>> {
         self.noted.take()
     }
 
-    /// The needles in memory before `through`, in no order.
+    /// Returns the needles in memory whose offset is below `through`, in no particular order.
     pub(crate) fn in_memory_before(&self, through: u64) -> Vec<Entry> {
         let before = self.in_memory.iter().filter(|(_, place)| place.offset() < through);
         before.map(|(key, place)| (NeedleKey(*key), *place)).collect()
     }
 
-    /// Uses a new sorted file, and subtracts `deleted`, the sum of the needles deleted since the file was written.
-    /// Returns the replaced index, which takes a while to drop.
+    /// Switches to a new sorted file. `deleted` is the count and size of its needles that were deleted after the file
+    /// was written; it is subtracted from the total. Returns the replaced index, which takes a while to drop.
     pub(crate) fn replace_sorted(&mut self, sorted: SortedIndex, deleted: Total, committed: u64) -> Self {
         let through = sorted.covered().journal.through;
         let mut index = Self::with_sorted(sorted);
@@ -221,12 +225,12 @@ impl Index {
         std::mem::replace(self, index)
     }
 
-    /// The sum of the live needles.
+    /// The count and size of the live needles.
     pub(crate) fn total(&self) -> Total {
         self.total
     }
 
-    /// Bytes of memory, as far as they depend on the number of needles.
+    /// The memory that the index uses, in bytes. Fixed overhead is not counted.
     pub(crate) fn memory(&self) -> u64 {
         // The table is at most 7/8 full, and the number of its slots is a power of two.
         let places = (self.in_memory.capacity() as u64 * 8 / 7).next_power_of_two();

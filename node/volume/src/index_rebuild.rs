@@ -1,8 +1,9 @@
-//! Writes the index journal of an open or sealed volume anew from its data, because the journal was damaged, or because
-//! it lists damage that has since been repaired.
+//! Rebuilds the index journal of an open or sealed volume from its data. This is needed when the journal is damaged, or
+//! when it lists damage that has since been repaired.
 //!
-//! Invariants: the old journal stays until the new one is complete and durable; appends wait only while the last bytes
-//! are read; the new journal covers what the old one did.
+//! Invariants: the old journal stays until the new one is complete and durable; appends are blocked only while the
+//! rebuild reads the bytes that were appended during its main scan; the new journal covers the same range of the volume
+//! as the old one.
 
 use meridian_types::Timestamp;
 
@@ -29,7 +30,8 @@ pub(crate) fn rebuild_index(volume: &Volume) -> Result<(), VolumeError> {
     let covered = before.blocks.through();
     rebuild.read_through(covered.min(volume.committed()))?;
     let Rebuild { mut journal, live, damaged, .. } = rebuild;
-    // Report damage only if live needles are missing. Otherwise the unreadable bytes belong to deleted needles.
+    // Report damage only if the scan found fewer live needles than the index has. Otherwise the unreadable bytes belong
+    // to deleted needles.
     if live < volume.index.read().total().needles {
         for range in damaged {
             volume.note_damage(range);

@@ -1,4 +1,5 @@
-//! The index journal: lists the needles of the volume file, so that a start does not have to read them.
+//! The index journal: lists the needles of the volume file, so that opening the volume does not require a scan of that
+//! file.
 //!
 //! ```text
 //! file header, 64 bytes (kind index), then blocks, each a multiple of 8 bytes:
@@ -16,11 +17,13 @@
 //!
 //! A gap (`gap`) is listed like a needle, with the key `GAP_KEY` and its size/8 as the length.
 //!
-//! A block is written after its needles are durable and before they are acknowledged. For a volume of this datacenter
-//! it is not synced each time: if a power cut loses a block, the start rebuilds it by scanning the data. After a kill
-//! without a power cut the block proves that its needles were committed; `load` reports this as `recorded`.
+//! A block is written after its needles are durable and before they are acknowledged. For a volume of this datacenter,
+//! unlike a mirror, the journal is not synced after each block. If a power cut loses a block, the next start rebuilds
+//! it by scanning the data. If only the process is killed, the block survives and proves that its needles were
+//! committed. `load` reports this committed length as `Loaded::recorded`.
 //!
-//! Invariants: blocks form a chain, each `from` is the previous `to`; a block never covers bytes that are not durable.
+//! Invariants: blocks form a chain, in which the `from` of each block equals the `to` of the previous block; a block
+//! never covers bytes that are not durable.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -53,8 +56,8 @@ pub(crate) type Entry = (NeedleKey, NeedleLocation);
 /// The key of a gap. It is never issued for a needle.
 const GAP_KEY: NeedleKey = NeedleKey(u64::MAX);
 
-/// The journal entry for a gap that was found or received. The entry records the gap's whole range, because the gap
-/// header in the data file changes when the gap grows.
+/// The journal entry for a gap that a scan found or that was copied from another replica. The entry records the gap's
+/// whole range, because the gap header in the data file changes when the gap grows.
 pub(crate) fn gap_entry(gap: &Range<u64>) -> Entry {
     let units = u32::try_from((gap.end - gap.start) / ALIGNMENT).expect("a volume ends at VOLUME_SIZE_MAX");
     (GAP_KEY, NeedleLocation::new(gap.start, units))
@@ -70,7 +73,7 @@ pub(crate) fn as_gap((key, place): &Entry) -> Option<Range<u64>> {
 pub(crate) struct JournalPoint {
     /// Offset of the next block.
     pub(crate) position: u64,
-    /// The blocks before it cover the volume file's bytes before this offset.
+    /// The blocks before `position` cover the volume file's bytes before this offset.
     pub(crate) through: u64,
     /// The stamp of the last needle before `through`.
     pub(crate) stamp: Timestamp,
@@ -113,7 +116,7 @@ impl IndexJournal {
     /// their order. If the journal is missing or belongs to another volume, creates a new one.
     ///
     /// # Errors
-    /// `Disk`, also when the journal does not reach to `from`.
+    /// `Disk`, also if the journal ends before `from`.
     pub(crate) fn load(
         disk: &dyn Disk,
         path: &Path,
@@ -161,8 +164,8 @@ impl IndexJournal {
         Ok(Loaded { journal, damaged, recorded, intact: true })
     }
 
-    /// Visits the needles in their order, up to the first invalid block. Returns up to which offset of the volume file
-    /// the journal reaches, and the damaged ranges that it lists. Changes nothing.
+    /// Visits the needles in their order, up to the first invalid block. Returns the offset up to which the journal
+    /// covers the volume file, and the damaged ranges that it lists. Changes nothing.
     pub(crate) fn visit(
         disk: &dyn Disk,
         path: &Path,
@@ -195,8 +198,9 @@ impl IndexJournal {
         self.end.stamp
     }
 
-    /// Appends needles, which are durable, in their order, up to `to`. Returns false when the disk is full: then they
-    /// wait for the next call, or for `forget`.
+    /// Appends entries that cover the volume file up to the offset `to`. The entries must be ordered by offset, and
+    /// their needles must be durable. Returns false if the disk is full. The entries then stay in memory until the next
+    /// call writes them or `forget` discards them.
     pub(crate) fn append(&mut self, entries: &[Entry], to: u64, stamp: Timestamp) -> Result<bool, DiskError> {
         self.pending.extend_from_slice(entries);
         let mut blocks = Vec::new();
@@ -226,12 +230,13 @@ impl IndexJournal {
         Ok(true)
     }
 
-    /// Discards the waiting needles, because they were truncated from the volume file.
+    /// Discards the entries that a failed `append` left in memory. Call it when their needles are truncated from the
+    /// volume file.
     pub(crate) fn forget(&mut self) {
         self.pending.clear();
     }
 
-    /// Appends damaged ranges before `through`.
+    /// Records damaged ranges in the journal. They must lie before `through`.
     pub(crate) fn append_damaged(&mut self, ranges: &[DamagedRange]) -> Result<(), DiskError> {
         for group in ranges.chunks(BLOCK_ENTRIES_MAX) {
             let bytes: Vec<u8> = group.iter().flat_map(encode_range).collect();
@@ -247,8 +252,8 @@ impl IndexJournal {
         self.file.sync_data()
     }
 
-    /// Replaces the journal `before` with this one, by renaming this journal's file from `draft` to `path`. Needles
-    /// that wait for space on the disk keep waiting.
+    /// Replaces the journal `before` with this one, by renaming this journal's file from `draft` to `path`. Entries
+    /// that `before` could not write because the disk was full are carried over.
     pub(crate) fn replace(
         mut self,
         before: &mut Self,
@@ -299,7 +304,7 @@ pub(crate) struct JournalReader {
 }
 
 impl JournalReader {
-    /// None when the file is not the journal of this volume.
+    /// Returns `None` if the file is not the journal of this volume.
     pub(crate) fn open(disk: &dyn Disk, path: &Path, header: &FileHeader) -> Result<Option<Self>, DiskError> {
         let file = disk.open(path)?;
         let found = file_header::read(FileKind::Index, &*file)?;

@@ -5,14 +5,14 @@
 //! docs/formats/volume.md and docs/formats/volume-index.md.
 //!
 //! Invariants:
-//! - An append succeeds when it and everything before it are durable, and never after a failed sync
+//! - An append succeeds only when it and all earlier appends are durable. No append succeeds after a failed sync
 //!   (seal-keeps-acknowledged, failed-sync-is-final).
 //! - Readers and mirrors see only committed bytes (committed-bytes-only), addressed by volume, generation and offset
 //!   (mirror-by-generation).
 //! - A mirror's live needles are byte-identical to its source's, at the same offsets, up to the mirror's committed
 //!   length (offsets-never-move). The bytes of deleted needles may be gone.
-//! - Bytes are verified before they are returned. Bytes that fail their checksum are reported and kept; only the torn
-//!   end that a crash left is truncated.
+//! - Bytes are verified before they are returned. Bytes that fail their checksum are reported as damaged and stay in
+//!   the file. The only exception is a torn write that a crash left at the end of the file, which is truncated.
 
 mod ahead;
 mod appender;

@@ -1,8 +1,9 @@
 //! Fingerprints and lists of the live needles in parts of a volume, so that the copies of a volume can be compared.
 //!
 //! A needle is identified by its key, its offset and its length, which are the same in every copy (offsets-never-move).
-//! Its bytes are not read here: their checksum covers volume, generation, offset and data, so two intact needles at the
-//! same place have the same bytes. Verification (`check`) finds those that are not intact.
+//! This module does not read the bytes of needles. A needle's checksum covers the volume, the generation, the offset
+//! and the data, so two intact needles at the same place have the same bytes. Verification (`check`) finds the needles
+//! that are not intact.
 //!
 //! Invariants: deleted needles never count, whether their space was returned or not; a sum does not depend on the order
 //! of the needles.

@@ -2,7 +2,8 @@
 //!
 //! The source's bytes are written unchanged, at the same offsets; every needle is verified first. The caller may split
 //! the bytes anywhere: only complete needles are kept, and the caller continues from the returned end. Where the source
-//! has a gap, its deleted needles are skipped: this file gets the same gap, as a hole.
+//! has a gap (a run of deleted needles, see `gap`), only the gap header is written, and the rest of the gap is a hole
+//! in this file.
 //!
 //! Invariants: the returned end is durable, in the data and in the index journal, so that recovery knows what was
 //! acknowledged; no byte that fails its checksum is written.
@@ -32,7 +33,7 @@ struct Verified {
     last: Timestamp,
     /// Offset of a needle that fails its checksum.
     corrupt: Option<u64>,
-    /// There are more needles than fit into any volume.
+    /// True if the next needle would end beyond the maximum size of a volume.
     full: bool,
 }
 

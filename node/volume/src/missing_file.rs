@@ -1,7 +1,7 @@
-//! Restores the data file of a volume after it was deleted externally from its directory.
+//! Restores the data file of a volume after something other than Meridian has deleted it.
 //!
-//! While the file is still open, its bytes can be read and are written to a new file. Otherwise the volume is closed
-//! here, and counts as a missing copy, which is recreated from other nodes.
+//! If this process still has the deleted file open, it copies the bytes to a new file. Otherwise it closes the volume
+//! on this node. The volume then counts as a missing copy, and is recreated from other nodes.
 //!
 //! Invariants: only sealed volumes and mirrors are changed; the new file is durable before it is used.
 
@@ -20,8 +20,8 @@ use crate::{ReplicaRole, VolumeError, VolumeSet};
 const PART_SIZE: usize = 4 << 20;
 
 impl VolumeSet {
-    /// Restores the data file of a volume for which `check` has returned `FileMissing`. Returns false when its bytes
-    /// are gone: the volume is no longer here then, and may be copied again.
+    /// Restores the data file of a volume for which `check` has returned `FileMissing`. Returns false if the bytes are
+    /// lost. This node then no longer has the volume, and may copy it again from another node.
     ///
     /// # Errors
     /// `Unsealed`: the volume has to be sealed first; `DiskFull`, `Disk`.

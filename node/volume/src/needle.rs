@@ -18,8 +18,8 @@
 //! The checksum covers the needle's position (volume, generation, offset: 16 bytes that are not stored), the header
 //! from byte 4 on, and then either the block table or, without one, the data. Verification therefore rejects a needle
 //! that was written to the wrong place, and a needle inside the data of another needle (a volume file stored as an
-//! object). A range of a large needle is verified by its blocks alone. The checksum is the first field because it is
-//! computed last and read first. See docs/formats/volume.md.
+//! object). To read a range of a large needle, only the blocks that overlap the range have to be verified. The checksum
+//! is the first field because it is computed last and read first. See docs/formats/volume.md.
 //!
 //! Invariants: bytes that pass `verify` are exactly those that `encode_front` and the data produced at that offset;
 //! every bit is covered, including the padding.
@@ -30,11 +30,12 @@ use meridian_types::{Cookie, FileGeneration, NeedleKey, Timestamp, VolumeId};
 
 /// Bytes of a needle's header.
 pub const NEEDLE_HEADER_SIZE: usize = 32;
-/// Bytes of data for each checksum of the block table; smaller needles have no table.
+/// The number of data bytes that one checksum of the block table covers. A needle with at most this much data has no
+/// table.
 pub const BLOCK_SIZE: usize = 64 << 10;
 /// Needles start and end at multiples of this.
 pub const ALIGNMENT: u64 = 8;
-/// Most bytes of a volume file that one needle occupies.
+/// The maximum number of bytes that one needle occupies in a volume file.
 pub const NEEDLE_SPAN_MAX: u64 = span(NEEDLE_SIZE_MAX as u32);
 
 const MAGIC: [u8; 2] = *b"Mn";
@@ -120,7 +121,8 @@ pub(crate) fn block_table(data: &[u8]) -> Vec<u8> {
     data.chunks(BLOCK_SIZE).flat_map(|block| checksum(&[block]).to_le_bytes()).collect()
 }
 
-/// Header and block table of a needle at `offset`; the data and zeros up to `span` follow it in the file.
+/// Encodes the header and the block table of a needle at `offset`. In the file they are followed by the data, and then
+/// by zeros that pad the needle to its `span`.
 pub(crate) fn encode_front(
     identity: FileIdentity,
     offset: u64,

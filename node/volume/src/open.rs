@@ -2,9 +2,9 @@
 //!
 //! Recovery first reads the state file, which identifies the volume. Then it reads the index journal, which lists the
 //! needles up to some offset and gives the length that is known to be committed. It scans the data after that offset,
-//! and truncates an end that a crash tore. Then it syncs the remaining data, because after a kill that data may exist
-//! only in the page cache, and readers and mirrors may see only durable bytes (committed-bytes-only). The journals are
-//! synced last, because they only repeat what the data contains.
+//! and truncates a torn write at the end of the file. Then it syncs the remaining data, because after the process was
+//! killed that data may exist only in the page cache, and readers and mirrors may see only durable bytes
+//! (committed-bytes-only). The journals are synced last, because they only repeat what the data contains.
 //!
 //! Invariants: acknowledged bytes are never truncated; everything else that fails its checksum is listed and kept.
 
@@ -92,8 +92,8 @@ pub(crate) fn holds_needles(disk: &dyn Disk, files: &Files) -> Result<bool, Disk
     Ok(false)
 }
 
-/// Switches to the packed needles of a volume, if there are any. Other packed files that a crash left are removed only
-/// when the volume is packed again, because at this point they may be all that is left of a damaged file.
+/// Switches to the volume's packed file, if there is one. A crash may have left a second packed file. It is not removed
+/// here, because it may hold the only intact copy of the needles. The next packing removes it.
 fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHeader) -> Result<(), DiskError> {
     let mut best: Option<Packed> = None;
     for names in &files.packed {
@@ -106,8 +106,8 @@ fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHe
     best.map_or(Ok(()), |packed| file.use_packed(packed).map(drop))
 }
 
-/// Opens the volume file. The file of a packed volume has only a header, and is recreated if it was deleted. Otherwise
-/// the volume would count as missing, and a new copy would replace the packed needles.
+/// Opens the volume file. The volume file of a packed volume contains only a header, so it is recreated if it was
+/// deleted. Without this file, the volume would count as missing, and a new copy would replace the packed needles.
 fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskError> {
     let missing = match disk.open(&files.data) {
         Err(error) if error.is_not_found() => error,
@@ -246,7 +246,7 @@ struct Recovered {
     durable: u64,
     /// Needles between `committed` and `durable`.
     pending: Pending,
-    /// The greatest committed length that was recorded: above `committed` when acknowledged bytes are missing.
+    /// The greatest committed length that was recorded. It exceeds `committed` when acknowledged bytes are missing.
     acknowledged: u64,
     last: Timestamp,
     damaged: Vec<DamagedRange>,
@@ -254,8 +254,8 @@ struct Recovered {
 }
 
 impl Recovery<'_> {
-    /// The sorted index to continue from, if there is one. Removes the remains of another sorted index that a crash
-    /// left.
+    /// Returns the usable sorted index that covers the most needles, if there is one. Removes any other sorted index
+    /// file that a crash left behind.
     fn sorted_index(&self) -> Result<Option<SortedIndex>, DiskError> {
         let end = self.sealed().unwrap_or(u64::MAX).min(self.data.length()?);
         let mut best: Option<SortedIndex> = None;
@@ -340,8 +340,8 @@ impl Recovery<'_> {
             length = recorded;
         }
         if length < recorded {
-            // seal-keeps-acknowledged: acknowledged bytes are missing. The volume serves the rest, so that it can be
-            // compared and copied.
+            // seal-keeps-acknowledged: acknowledged bytes are missing. The volume is marked as failed, but still serves
+            // the remaining bytes, so that they can be compared and copied.
             let failed = Some(format!("its file has {length} of {recorded} committed bytes"));
             let scan = scan(self.data, self.header.identity, journal.through().min(length), length)?;
             let last = journal.stamp().max(last_stamp(&scan));
@@ -382,8 +382,8 @@ impl Recovery<'_> {
         if must_sync {
             self.data.sync_data()?;
         }
-        // In a replicated volume, bytes that are not known to be committed wait for the other replicas, or for the seal
-        // (committed-bytes-only).
+        // In a replicated volume, bytes that are not known to be committed stay pending. They become readable only when
+        // the other replicas confirm them, or when the seal includes them (committed-bytes-only).
         let waits = self.state.role.is_replicated() && sealed.is_none() && !copied;
         let mut pending = Pending::default();
         let mut committed = end;

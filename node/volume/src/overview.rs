@@ -26,7 +26,7 @@ pub(crate) struct Summary {
     pub(crate) deletes: u64,
 }
 
-/// Where the volumes of a set report their changes.
+/// Tracks which volumes of a set have changed, and wakes the subscribers.
 pub(crate) struct Changes {
     counter: watch::Sender<u64>,
     /// Volumes whose summaries are out of date.
@@ -72,7 +72,7 @@ impl Volume {
 }
 
 impl VolumeSet {
-    /// The summaries of all volumes, by id. Other readers wait until the result is dropped.
+    /// The summaries of all volumes, by id. Other callers block until the returned guard is dropped.
     pub(crate) fn summaries(&self) -> MutexGuard<'_, Vec<Summary>> {
         let mut summaries = self.changes.summaries.lock();
         let outdated = std::mem::take(&mut *self.changes.outdated.lock());

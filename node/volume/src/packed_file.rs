@@ -1,14 +1,15 @@
-//! The volume file as its users see it, whether its bytes are in place or packed.
+//! Presents a volume as one file, whether its bytes are still in the volume file or were moved to a packed file.
 //!
-//! A packed volume has its live bytes in another file, one run after the other without the space between them, and its
-//! volume file is cut to the header. A run is a sequence of adjacent live needles. A table locates each run: it is a
-//! `sorted_index` whose keys are the volume offsets of the runs. Between the runs, readers see gaps (`gap`). So offsets
-//! never change for any reader (offsets-never-move).
+//! A run is a sequence of adjacent live needles. A packed volume stores its runs back to back in a separate packed
+//! file, and its volume file is truncated to the header. A table locates each run: it is a `sorted_index` whose keys
+//! are the volume offsets of the runs. Between the runs, readers see gaps (`gap`). So offsets never change for any
+//! reader (offsets-never-move).
 //!
 //! Without the table nothing could be read, so there are two copies of it.
 //!
-//! Invariants: the table is written when the packed bytes are durable, and the volume file is cut after that; a file
-//! that is being read is not removed; what a mirror receives later is written to the volume file.
+//! Invariants: the table is written only after the packed bytes are durable, and the volume file is truncated after
+//! that; a file that is being read is not removed; bytes that a mirror receives after packing are written to the volume
+//! file.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -25,8 +26,8 @@ use crate::journal::Entry;
 use crate::needle::{FileIdentity, NEEDLE_HEADER_SIZE};
 use crate::sorted_index::SortedIndex;
 
-/// Fills a buffer from an offset of a file; a non-blocking implementation returns false if the read would wait for the
-/// device.
+/// A function that fills a buffer from an offset of a file. A non-blocking implementation returns false if the read
+/// would wait for the device.
 pub(crate) type Read = dyn Fn(&dyn DiskFile, &mut [u8], u64) -> Result<bool, DiskError>;
 
 /// The names of a packed file and of the copies of its table.
@@ -138,7 +139,7 @@ impl Packed {
         buffer[(part.start - offset) as usize..(part.end - offset) as usize].copy_from_slice(bytes);
     }
 
-    /// Writes repaired bytes; those in gaps are dropped.
+    /// Writes repaired bytes to the packed file. Bytes that fall into a gap are discarded.
     fn write(&self, bytes: &[u8], offset: u64) -> Result<(), DiskError> {
         let end = offset + bytes.len() as u64;
         for (start, place) in self.runs(offset..end, &read_now)?.unwrap_or_default() {
@@ -153,7 +154,7 @@ impl Packed {
     }
 }
 
-/// Waits for the device.
+/// The blocking implementation of `Read`: it waits for the device.
 fn read_now(file: &dyn DiskFile, buffer: &mut [u8], offset: u64) -> Result<bool, DiskError> {
     if file.read_at(buffer, offset)? < buffer.len() {
         // A short read means that bytes are lost. Return zeros, so that the needles there fail their checksums.
@@ -167,8 +168,8 @@ impl VolumeFile {
         Arc::new(Self { file, packed: RwLock::new(None), writes: AtomicU64::new(0) })
     }
 
-    /// Switches to the packed bytes, and frees them in the volume file, which must hold nothing after them. Returns the
-    /// previous packed file.
+    /// Switches reads to the packed file. Truncates the volume file to its header, unless it has bytes after the packed
+    /// range. Returns the previous packed file.
     pub(crate) fn use_packed(&self, packed: Packed) -> Result<Option<Packed>, DiskError> {
         let through = packed.through;
         let before = self.packed.write().replace(packed);

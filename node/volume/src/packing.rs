@@ -1,9 +1,10 @@
-//! Packs the live needles of a volume into another file, when holes alone free too little space. Isolated small needles
-//! among deleted ones occupy a block of the file system each, and some file systems make no holes.
+//! Packs the live needles of a volume into another file, when punching holes frees too little space. This happens
+//! because a small live needle between deleted ones still occupies a whole file system block, and because some file
+//! systems do not support holes.
 //!
-//! The runs of live needles are copied unchanged, step by step, while the volume is used. Then readers are switched to
-//! the packed file (`packed_file`), and the volume file is cut. A packed file does not change: when many of its needles
-//! are deleted, the volume is packed again, into a file with another name.
+//! The runs of live needles are copied unchanged, step by step, while the volume stays in use. Then readers are
+//! switched to the packed file (`packed_file`), and the volume file is truncated. A packed file does not change: when
+//! many of its needles are deleted, the volume is packed again, into a file with another name.
 //!
 //! Invariants: a volume is packed only if it has no damaged ranges and is either sealed or a mirror that is not
 //! growing; packing frees at least as many bytes as it writes.
@@ -31,7 +32,7 @@ use crate::{ReplicaRole, VolumeError, VolumeSet};
 
 /// A volume is packed when that frees at least this many bytes, and at least as many as it writes.
 const FREED_BYTES_MIN: u64 = 1 << 20;
-/// Longest run in the table.
+/// The maximum length of one run in the table, in bytes.
 const RUN_SIZE_MAX: u64 = 1 << 30;
 
 /// Packs one volume, step by step. If it is dropped before the end, nothing has changed.
@@ -41,7 +42,7 @@ pub struct Packing {
     file: Arc<dyn DiskFile>,
     /// Live needles that are not copied yet.
     live: VecDeque<Range<u64>>,
-    /// The runs that are copied: offset in the volume, place in the packed file.
+    /// The runs copied so far. Each entry maps an offset in the volume to a location in the packed file.
     runs: Vec<Entry>,
     position: u64,
     through: u64,
@@ -85,8 +86,8 @@ impl Packing {
         Ok(Self { volume, names, file, live, runs, position, through, writes, is_done })
     }
 
-    /// Copies at most `size_max` bytes, and returns how many. `None` at the end: the volume is packed, unless it has
-    /// grown or was repaired meanwhile.
+    /// Copies at most `size_max` bytes, and returns how many it copied. Returns `None` when nothing is left to copy.
+    /// The volume is then packed, unless it has grown or was repaired meanwhile.
     ///
     /// # Errors
     /// `ShuttingDown`, `DiskFull`, `Disk`, `Failed`: the volume stays as it is.
@@ -136,8 +137,9 @@ impl Packing {
     fn finish(&mut self) -> Result<(), VolumeError> {
         let volume = Arc::clone(&self.volume);
         {
-            // The lock is held from before the tables are written until they are used or removed. After a crash, or
-            // when the volume is opened again (`restore_file`), the packed file counts as soon as it has a table.
+            // If the volume is reopened (after a crash, or by `restore_file`), any packed file that has a table is
+            // used. So this lock blocks writes to the volume from before the tables are written until they are in use
+            // or removed.
             let _appends = volume.journal.lock();
             if volume.file.writes() != self.writes {
                 // Give up, because the volume was written during packing and the packed file is out of date.
@@ -194,7 +196,7 @@ impl Volume {
 }
 
 impl VolumeSet {
-    /// Whether packing a volume returns much more space than holes alone did.
+    /// Whether the volume should be packed: packing would free much more space than punching holes did.
     pub fn wants_packing(&self, volume: VolumeId) -> bool {
         self.opened(volume).is_ok_and(|volume| volume.wants_packing())
     }

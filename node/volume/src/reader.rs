@@ -28,8 +28,8 @@ const INLINE_READ_SIZE_MAX: u64 = 256 << 10;
 
 const HEADER_SIZE: u64 = NEEDLE_HEADER_SIZE as u64;
 
-/// Takes a size and an offset, and reads these bytes; `None` if that would wait for the device, or if the file is
-/// shorter.
+/// A function that takes a size and an offset, and reads these bytes. It returns `None` if the read would wait for the
+/// device, or if the file is too short.
 type Read<'a> = &'a dyn Fn(usize, u64) -> Result<Option<Vec<u8>>, DiskError>;
 
 /// One read of a needle's data.
@@ -99,8 +99,9 @@ pub(crate) fn locate(volume: &Volume, fid: Fid) -> Result<NeedleLocation, Volume
     Ok(place)
 }
 
-/// Returns bytes of the volume file without verifying them; the caller does. Fewer than `size_max` at the committed
-/// end. If `offset` is at a deleted needle whose space was freed, the result starts with the header of a gap instead.
+/// Returns bytes of the volume file without verifying them; the caller must verify them. Returns fewer than `size_max`
+/// bytes if the committed length is reached. If `offset` is at a deleted needle whose space was freed, the result
+/// starts with the header of a gap instead.
 pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) -> Result<Bytes, VolumeError> {
     let committed = volume.committed();
     if offset > committed {
@@ -180,7 +181,7 @@ impl NeedleRead {
         self.run(volume, &read)?.ok_or_else(|| self.corrupt(volume))
     }
 
-    /// `None` when `read` returns nothing.
+    /// Reads and verifies the requested data. Returns `None` if `read` returns `None`.
     fn run(&self, volume: &Volume, read: Read<'_>) -> Result<Option<Bytes>, VolumeError> {
         let length = self.place.length as usize;
         let front_size = front_size(self.place.length);

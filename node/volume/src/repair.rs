@@ -1,4 +1,5 @@
-//! Repairs a replica with the bytes of another one: live needles are byte-identical, so a repair copies a range.
+//! Repairs a replica with the bytes of another replica. Live needles are byte-identical in all replicas, so a repair
+//! only has to copy a byte range.
 //!
 //! The caller decides which replica to copy from. Invariants: only verified needles are written; a repaired range is
 //! read back before it counts as intact; an unfinished copy does not count as a replica until `seal_at` seals it
@@ -19,8 +20,8 @@ use crate::{DamagedRange, VolumeError, gap};
 /// Longest range that is repaired at once. The largest needle fits into it.
 pub const REPAIR_SIZE_MAX: u64 = 2 * NEEDLE_SPAN_MAX;
 
-/// The damaged ranges that can be repaired, by offset. Adjacent needles are merged into one range, so that repairing
-/// the lost end of a file does not cost a request and a sync per needle.
+/// Returns the damaged ranges that can be repaired, sorted by offset. Adjacent needles are merged into one range, so
+/// that repairing the lost end of a file does not cost a request and a sync per needle.
 pub fn damaged_parts(damaged: &[DamagedRange]) -> Vec<Range<u64>> {
     let is_needles = |range: &&DamagedRange| range.offset >= VOLUME_HEADER_SIZE && range.length <= REPAIR_SIZE_MAX;
     let ranges = damaged.iter().filter(is_needles).map(|range| range.offset..range.offset + range.length);
@@ -113,8 +114,8 @@ fn reveal(volume: &Volume, intact: Range<u64>, needles: Vec<(NeedleKey, NeedleLo
     volume.tail.lock().damaged.retain(is_damaged);
 }
 
-/// Reads the damaged ranges again, and removes those that are intact from the list. The journal still lists a range
-/// after it was repaired. Blocks.
+/// Reads the damaged ranges again, and removes those that are intact from the list. This is needed because the index
+/// journal still lists a range after it was repaired. Blocks.
 pub(crate) fn recheck(volume: &Volume) {
     let damaged = volume.tail.lock().damaged.clone();
     for range in damaged_parts(&damaged) {
@@ -127,8 +128,8 @@ pub(crate) fn recheck(volume: &Volume) {
     }
 }
 
-/// Prepares a short replica of a sealed volume to receive its missing bytes. Returns the offset at which they start.
-/// Blocks.
+/// Prepares a replica that is shorter than the volume's sealed length to receive the missing bytes. Returns the offset
+/// at which they start. Blocks.
 pub(crate) fn begin_filling(volume: &Volume, epoch: Epoch) -> Result<u64, VolumeError> {
     let _lifecycle = volume.lifecycle.lock();
     // This lock keeps out all other writers.

@@ -1,12 +1,12 @@
 //! The file of a replica: writes and syncs batches, and commits those that all replicas have.
 //!
 //! If a volume has several replicas, the protocol between them (`node/volume-replicas`) decides what to write, where to
-//! send it, and when it is committed. The only replica of a volume commits each batch at once (`appender`). Blocks on
-//! the disk; not for async tasks.
+//! send it, and when it is committed. If a volume has only one replica, each batch is committed immediately
+//! (`appender`). The functions here block on the disk, so async tasks must not call them.
 //!
 //! Invariants:
-//! - A batch is one write and one sync, started when the previous batch is durable, so that the `batch_first` flag of
-//!   its first needle is correct on every replica (`scan::cut_at`).
+//! - A batch is one write and one sync, and starts only when the previous batch is durable. So on every replica, a
+//!   needle with the `batch_first` flag proves that all earlier needles were durable (`scan::cut_at`).
 //! - If there are other replicas, each offset is written only once. A failed write fails this replica, because the
 //!   others may already have the bytes. After a write that failed on a full disk, the file can still be sealed, be
 //!   filled from another replica and have its space freed.
@@ -144,7 +144,8 @@ impl Batch {
 pub struct PlacedNeedles {
     /// `None` when no needle could be placed.
     pub batch: Option<Batch>,
-    /// For each needle, in their order: its acknowledgement once the batch is committed, or why it is not in the batch.
+    /// One entry per needle, in the order given. It is either the acknowledgement to send once the batch is committed,
+    /// or the reason why the needle is not in the batch.
     pub outcomes: Vec<Result<Appended, VolumeError>>,
 }
 
@@ -165,7 +166,7 @@ impl ReplicaFile {
         self.volume.status()
     }
 
-    /// Epoch, durable end and committed length.
+    /// Returns the epoch, the durable length and the committed length.
     pub fn ends(&self) -> (Epoch, u64, u64) {
         let tail = self.volume.tail.lock();
         (tail.epoch, tail.durable, tail.committed)
@@ -232,7 +233,7 @@ impl ReplicaFile {
     ///
     /// # Errors
     /// `Gap` when the batch is for another offset; `Sealed` once the volume is fenced; `Failed` or `DiskFull` when the
-    /// volume accepts nothing more: the contents after its durable end are then unknown.
+    /// replica has failed. The contents after its durable end are then unknown.
     pub fn write(&self, batch: &Batch) -> Result<u64, VolumeError> {
         let volume = &self.volume;
         let _journal = volume.journal.lock(); // a fence waits for this write
@@ -252,8 +253,8 @@ impl ReplicaFile {
         Ok(batch.end)
     }
 
-    /// Writes, syncs and commits a batch of the only replica. This is allowed after a fence too, because the fence
-    /// waits for the queued appends.
+    /// Writes, syncs and commits a batch in a volume that has only one replica. This is allowed after a fence too,
+    /// because the fence waits for the queued appends.
     ///
     /// # Errors
     /// `DiskFull`: the volume accepts the next batch. After any other error it has failed.
@@ -295,7 +296,7 @@ impl ReplicaFile {
     /// readable, and the index journal records them.
     ///
     /// # Errors
-    /// `Sealed` once the volume is fenced, because the seal then decides; `Failed`.
+    /// `Sealed` once the volume is fenced, because the seal then decides the final length; `Failed`.
     pub fn commit(&self, to: u64) -> Result<u64, VolumeError> {
         let volume = &self.volume;
         let mut journal = volume.journal.lock();

@@ -1,9 +1,10 @@
 //! Reads needles from a part of a volume file that no journal covers: after a crash, or to rebuild the index.
 //!
-//! `scan` returns the contents; `cut_at` decides which part of them a crash tore. Neither changes anything.
+//! `scan` returns the needles, gaps and damaged ranges. `cut_at` decides whether the file ends with a torn write, and
+//! where that write begins. Neither changes the file.
 //!
 //! Invariants: everything in the examined range is either a valid needle, or in a gap or a damaged range; only bytes
-//! that were never acknowledged are truncated, everything else that fails its checksum is reported as damage.
+//! that were never acknowledged are truncated; everything else that fails its checksum is reported as damage.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::{DamagedRange, gap};
 /// A scan logs its progress each time it has read this many bytes.
 const PROGRESS_EVERY_BYTES: u64 = 1 << 30;
 
-/// A needle at `offset`; if it is damaged, only its offset and key are valid.
+/// A needle that a scan found at `offset`. If it is damaged (`whole` is false), only its offset and key are valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) offset: u64,
@@ -125,7 +126,7 @@ pub(crate) fn scan_part(
 fn look(window: &mut Window, identity: FileIdentity, offset: u64) -> Result<Seen, DiskError> {
     let first = window.get(offset, NEEDLE_HEADER_SIZE)?;
     if let Some(end) = gap::decode(identity, offset, first) {
-        // A crash may have torn an append after the header of a gap.
+        // A gap that extends past the end of the file is invalid: a crash tore the append after the gap's header.
         return Ok(if end <= window.file_length()? { Seen::Gap(end) } else { Seen::Nothing });
     }
     let Some(header) = claimed(first) else { return Ok(Seen::Nothing) };
@@ -175,8 +176,8 @@ pub(crate) enum Evidence {
 /// Returns the offset at which to truncate the file if its end is torn. `scan` covers the range after everything that
 /// is known to be committed; `end` is the end of that range.
 ///
-/// A group commit is one write, and is acknowledged only when all of it is durable, so a power cut may leave its last
-/// needles intact and its first ones not. Such damage counts as a torn commit, unless a later needle starts another
+/// A group commit is one write, and is acknowledged only when all of it is durable, so a power cut may damage its first
+/// needles and leave its last needles intact. Such damage counts as a torn commit, unless a later needle starts another
 /// commit. That needle would prove that the damaged commit was durable.
 pub(crate) fn cut_at(scan: &Scan, end: u64, evidence: Evidence) -> Option<u64> {
     let proven = match evidence {

@@ -1,10 +1,10 @@
 //! The interface of this crate: all volumes on a node's disk, both this datacenter's own volumes and mirrors.
 //!
-//! It finds a volume and passes the call on. Callers decide which volume to write to, which datacenters mirror it, and
-//! when it is sealed.
+//! `VolumeSet` looks up a volume and forwards the call to it. Callers decide which volume to write to, which
+//! datacenters mirror it, and when it is sealed.
 //!
-//! Invariants: one appender thread for each open volume of this datacenter; a volume is in the set only when its files
-//! are durable.
+//! Invariants: each volume that accepts appends and has the role `Sole` has one appender thread; a volume is in the set
+//! only when its files are durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -29,7 +29,8 @@ use crate::status::{Appended, FenceReport, ReplicaRole, VolumeHeader, VolumeOpti
 use crate::volume::{Files, Volume, has_room};
 use crate::{VolumeError, mirror, open, repair};
 
-/// How long a delete waits until a secondary learns what is committed. Its primary reports that within 100 ms.
+/// How long a delete on a secondary waits for the committed length to advance. The primary reports the committed length
+/// within 100 ms.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// All volumes and mirrors on one node's disk.
@@ -61,7 +62,7 @@ impl VolumeSet {
         Self::open_with(directory, disk, clock, VolumeOptions::default())
     }
 
-    /// `open` with settings.
+    /// Like `open`, with the given options.
     ///
     /// # Errors
     /// As `open`.
@@ -94,7 +95,8 @@ impl VolumeSet {
     fn open_one(&self, stem: &str, has_state: bool) -> Result<(), VolumeError> {
         let files = Files::of_stem(&self.directory, stem);
         if !has_state {
-            // The remains of an interrupted creation are empty; a longer file may hold needles.
+            // An interrupted creation leaves files without needles, which are ignored. A file that is longer than its
+            // header may hold needles, and is reported.
             if !open::holds_needles(&*self.disk, &files)? {
                 return Ok(());
             }
@@ -164,19 +166,20 @@ impl VolumeSet {
         self.slots.read().values().map(|slot| Arc::clone(&slot.volume)).collect()
     }
 
-    /// Creates a volume of this datacenter; durable on return. It is the primary replica if the replica code requires
-    /// others in this datacenter, else the only one. Repeating the call with the same header succeeds. Blocks on the
-    /// disk.
+    /// Creates a volume of this datacenter; durable on return. The new file is the primary if the replica code requires
+    /// more replicas in this datacenter. Otherwise it is the only replica. Repeating the call with the same header
+    /// succeeds. Blocks on the disk.
     ///
     /// # Errors
-    /// `Exists` with another code, generation or role; `BadFile` when other files have its names; `Disk`.
+    /// `Exists` when the volume exists with another code, generation or role; `BadFile` when files with its names exist
+    /// but could not be opened as a volume; `Disk`.
     pub fn create(&self, header: VolumeHeader) -> Result<(), VolumeError> {
         let others = header.code.other_racks() + header.code.same_rack();
         let role = if others > 0 { ReplicaRole::Primary } else { ReplicaRole::Sole };
         self.create_as(header, role, Phase::Open)
     }
 
-    /// Creates an empty secondary replica, to which the primary appends; otherwise as `create`.
+    /// Creates an empty secondary replica, to which the primary appends. In other respects it behaves like `create`.
     ///
     /// # Errors
     /// As `create`.
@@ -185,7 +188,8 @@ impl VolumeSet {
     }
 
     /// Starts a copy of a sealed volume with the header's epoch: `fill` appends the bytes, `seal_at` completes the
-    /// copy. An incomplete local replica continues from its durable end. Blocks on the disk.
+    /// copy. Returns the offset from which to fill. If an incomplete local replica exists, that offset is its durable
+    /// end. Blocks on the disk.
     ///
     /// # Errors
     /// As `create`; `StaleEpoch` when the local replica is sealed.
@@ -196,7 +200,7 @@ impl VolumeSet {
         repair::begin_filling(&self.slot(header.volume)?.volume, header.epoch)
     }
 
-    /// Creates the empty mirror of another datacenter's volume; otherwise as `create`.
+    /// Creates the empty mirror of another datacenter's volume. In other respects it behaves like `create`.
     ///
     /// # Errors
     /// As `create`.
@@ -219,8 +223,9 @@ impl VolumeSet {
     /// If the caller cancels while it waits, the needle may still be appended.
     ///
     /// # Errors
-    /// If the error's `take_another` is true, the caller may append to another volume at once; `DiskFull`, `Clock`,
-    /// `KeyUsed`, `NeedleTooLarge`, `ShuttingDown`. After `Failed` it is unknown whether the needle is in the volume.
+    /// If the error's `take_another` is true, the caller may append to another volume at once. Further errors are
+    /// `DiskFull`, `Clock`, `KeyUsed`, `NeedleTooLarge`, `ShuttingDown`. After `Failed` it is unknown whether the
+    /// needle is in the volume.
     pub async fn append(
         &self,
         volume: VolumeId,
@@ -245,13 +250,13 @@ impl VolumeSet {
     /// Returns the bytes `range` of a needle's data, verified.
     ///
     /// # Errors
-    /// `NoSuchNeedle` also for a wrong cookie; `MaybeDamaged` and `CorruptNeedle`: read another copy; `RangeOutside`;
-    /// `Disk`.
+    /// `NoSuchNeedle` when the needle is missing or the cookie is wrong; `MaybeDamaged` or `CorruptNeedle` when the
+    /// caller should read another copy; `RangeOutside`; `Disk`.
     pub async fn read(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
         reader::read(self.slot(fid.volume)?.volume.clone(), fid, range).await
     }
 
-    /// Returns the first bytes of a needle's data, verified, at most `size_max` of them, and the size of all its data.
+    /// Returns up to `size_max` verified bytes from the start of a needle's data, and the total size of the data.
     ///
     /// # Errors
     /// As `read`.
@@ -285,7 +290,8 @@ impl VolumeSet {
         Ok(ReplicaFile::new(slot.volume.clone(), self.clock.clone(), self.size_max))
     }
 
-    /// Appends bytes of another replica from `offset` on to an unfinished copy; otherwise as `mirror_append`.
+    /// Appends bytes of another replica from `offset` on to an unfinished copy. In other respects it behaves like
+    /// `mirror_append`.
     ///
     /// # Errors
     /// As `mirror_append`.
@@ -369,7 +375,8 @@ impl VolumeSet {
         }
     }
 
-    /// Changes whenever a volume's committed length, `closed` or state changes. The value has no meaning.
+    /// Returns a receiver that is notified whenever a volume's committed length, `closed` or state changes. The value
+    /// has no meaning.
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -393,13 +400,13 @@ impl VolumeSet {
 
     /// Appends bytes of the source's file from `offset` on to a mirror, and returns the mirror's durable end.
     ///
-    /// The bytes may overlap the mirror's and may end inside a needle: only complete, verified needles after the
-    /// present end are kept. If the end does not advance, the caller has to pass more bytes at once: up to
-    /// `NEEDLE_SPAN_MAX`.
+    /// The bytes may overlap those that the mirror already has, and may end inside a needle. Only complete, verified
+    /// needles after the mirror's current end are kept. If the end does not advance, the next needle was incomplete.
+    /// The caller must then pass more bytes in one call, up to `NEEDLE_SPAN_MAX`.
     ///
     /// # Errors
-    /// `CorruptNeedle`: the needles before it are kept and durable. `Gap`: continue from the committed length.
-    /// `DiskFull`: nothing was kept. `NotMirror`, `WrongGeneration`, `Sealed`, `Failed`.
+    /// `CorruptNeedle`: the needles before the corrupt one are kept and durable. `Gap`: continue from the committed
+    /// length. `DiskFull`: nothing was kept. `NotMirror`, `WrongGeneration`, `Sealed`, `Failed`.
     pub async fn mirror_append(
         &self,
         volume: VolumeId,
@@ -445,8 +452,8 @@ impl VolumeSet {
         in_time.map_err(|_| VolumeError::Gap { volume: volume.id(), offset: length, committed })
     }
 
-    /// The deleted needles of a volume, by key and offset, after the first `skip` ones: at most `count_max` of them.
-    /// Their order never changes.
+    /// Returns the keys and offsets of a volume's deleted needles. Skips the first `skip` entries, and returns at most
+    /// `count_max`. The order of the entries never changes.
     ///
     /// # Errors
     /// `WrongGeneration`, `Disk`.
@@ -462,8 +469,8 @@ impl VolumeSet {
         blocking(move || Ok(volume.deletes.read_from(skip, count_max)?)).await
     }
 
-    /// Deletes needles by key and offset, in any replica or mirror; durable on return, with one sync. Needles that have
-    /// not arrived here yet count as deleted when they do (`deletes-travel-first`). Deletes are a set: repeated ones
+    /// Deletes needles by key and offset, in any replica or mirror; durable on return, with one sync. If a needle has
+    /// not arrived here yet, it counts as deleted as soon as it arrives (`deletes-travel-first`). Repeated deletes
     /// succeed, and their order does not matter.
     ///
     /// # Errors
@@ -522,11 +529,11 @@ impl VolumeSet {
         Ok(self.fence_report(volume, epoch).await?.length)
     }
 
-    /// As `fence`, with the full report on the replica (seal-keeps-acknowledged). Also succeeds for a replica that is
-    /// sealed at this epoch.
+    /// Like `fence`, but returns the replica's full report (seal-keeps-acknowledged). Also succeeds for a replica that
+    /// is sealed at this epoch.
     ///
     /// # Errors
-    /// As `fence`; `Incomplete` when acknowledged bytes are missing from it; `Filling`.
+    /// As `fence`; `Incomplete` when acknowledged bytes are missing from the replica; `Filling`.
     pub async fn fence_report(&self, volume: VolumeId, epoch: Epoch) -> Result<FenceReport, VolumeError> {
         let slot = self.slot(volume)?;
         blocking(move || {
@@ -540,7 +547,7 @@ impl VolumeSet {
         .await
     }
 
-    /// Ends a fenced volume at `length`, and truncates bytes after it (committed-bytes-only).
+    /// Seals a fenced volume at `length`, and truncates the bytes after that offset (committed-bytes-only).
     ///
     /// # Errors
     /// `Incomplete` when the replica is shorter; `StaleEpoch` when it is not fenced at `epoch`; `Disk`.
@@ -549,18 +556,19 @@ impl VolumeSet {
         blocking(move || slot.volume.seal_at(epoch, length)).await
     }
 
-    /// Fences a volume of which this is the only replica and seals it at its committed length, which is returned.
+    /// Fences a volume that has only this replica, and seals it at its committed length. Returns that length.
     ///
     /// # Errors
-    /// As `fence`. `Disk` on a failed disk, which can record nothing: the volume accepts no appends until the process
-    /// restarts (`state` still returns its committed length), and must be fenced again after the restart, before use.
+    /// As `fence`. `Disk` when the disk has failed, so that the fence can't be recorded. The volume then accepts no
+    /// appends until the process restarts, but `state` still returns its committed length. After the restart, the
+    /// volume must be fenced again before it is used.
     pub async fn seal(&self, volume: VolumeId, epoch: Epoch) -> Result<u64, VolumeError> {
         let length = self.fence(volume, epoch).await?;
         self.seal_at(volume, epoch, length).await?;
         Ok(length)
     }
 
-    /// Commits what is queued, refuses everything else, and records each volume's committed length. Reads continue.
+    /// Commits the queued appends, refuses further appends, and records each volume's committed length. Reads continue.
     pub async fn shutdown(&self) {
         for slot in self.slots() {
             let settled = blocking(move || {
@@ -580,8 +588,8 @@ impl VolumeSet {
     }
 }
 
-/// The volumes that the files in `names` belong to, the newest generation of each first, and whether each has a state
-/// file.
+/// Returns the stems (`VOLUME-GENERATION`) of the volume files in `names`, newer generations first. The flag is true if
+/// the stem has a state file.
 fn stems(names: &[String]) -> Vec<(String, bool)> {
     let with = |ending: &str| -> BTreeSet<&str> { names.iter().filter_map(|name| name.strip_suffix(ending)).collect() };
     let (states, data) = (with(Files::STATE), with(Files::DATA));

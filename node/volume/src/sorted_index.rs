@@ -1,4 +1,4 @@
-//! The sorted index: the live needles of a volume in a file, by key, so that they take almost no memory.
+//! The sorted index: a file that lists the live needles of a volume by key, so that the index takes almost no memory.
 //!
 //! ```text
 //! first page, 4096 bytes: file header (kind sorted index), then
@@ -18,8 +18,8 @@
 //! The directory is kept in memory, with one bit per needle that records whether it was deleted after the file was
 //! written. A needle is found with one read of a page. See docs/formats/volume-index.md.
 //!
-//! Invariants: keys rise; the first page is written when everything else is durable, so that an unfinished file is
-//! recognized; a file never changes after that.
+//! Invariants: keys are in ascending order; the first page is written only after everything else is durable, so that an
+//! unfinished file is recognized; a file never changes after that.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -44,7 +44,7 @@ const NEEDLES_IN_PAGE: usize = (PAGE_SIZE - PAGE_HEADER_SIZE) / NEEDLE_SIZE;
 const DIRECTORY_HEADER_SIZE: usize = 8;
 const MAGIC: [u8; 4] = *b"Ms\x01\0";
 const SUMMARY_START: usize = VOLUME_HEADER_SIZE as usize;
-/// Bytes of one write.
+/// Finished pages are buffered until they fill this many bytes, and then written together.
 const WRITE_SIZE: usize = 1 << 20;
 /// A new file is synced each time this much was written, so that other syncs of the disk do not wait for all of it.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
@@ -121,7 +121,7 @@ impl SortedIndex {
         self.covered
     }
 
-    /// Bytes of memory.
+    /// The memory that this index uses, in bytes.
     pub(crate) fn memory(&self) -> u64 {
         (size_of::<Self>() + size_of_val(&*self.firsts) + size_of_val(&*self.deleted)) as u64
     }
@@ -144,9 +144,9 @@ impl SortedIndex {
         is_whole.then(|| self.search(number, &page, key).map(|(_, place)| place))
     }
 
-    /// For the table of a packed file, whose keys are the volume offsets of runs. Returns the runs that overlap
-    /// `range`. If an end of the range lies in a gap, the run beyond that gap is included. Returns `None` if `read`
-    /// would have to wait for the device.
+    /// Used only for the table of a packed file, whose keys are the volume offsets of runs. Returns the runs that
+    /// overlap `range`. If an end of the range lies in a gap, the run beyond that gap is included. Returns `None` if
+    /// `read` would have to wait for the device.
     pub(crate) fn around(&self, range: Range<u64>, read: &Read) -> Result<Option<Vec<Entry>>, DiskError> {
         let mut found = Vec::new();
         for number in self.page_of(NeedleKey(range.start)).unwrap_or(0)..self.firsts.len() {
@@ -206,8 +206,8 @@ impl SortedIndex {
         Ok(removed)
     }
 
-    /// Writes the live needles of `before` and the needles of `more`, which is sorted by key, to a new file; durable on
-    /// return. A needle of `more` replaces one with the same key.
+    /// Merges the live needles of the old index `before` with the needles of `more` into a new file; durable on return.
+    /// `more` must be sorted by key. If both contain a key, the needle of `more` is kept.
     pub(crate) fn write(
         disk: &dyn Disk,
         path: &Path,
@@ -232,7 +232,7 @@ impl SortedIndex {
         disk.sync_directory(path.parent().unwrap_or(Path::new(".")))
     }
 
-    /// The page that has the needle with this key, if there is one.
+    /// The only page that can contain this key. `None` if the key is less than all keys in the file.
     fn page_of(&self, key: NeedleKey) -> Option<usize> {
         self.firsts.partition_point(|first| *first <= key.0).checked_sub(1)
     }
@@ -275,7 +275,8 @@ impl SortedIndex {
     }
 }
 
-/// Where a page of needles is in the file; the directory is where the next page would be.
+/// The file offset of a page of needles. The directory follows the last page, so its offset is that of the page number
+/// after the last.
 fn position_of(number: usize) -> u64 {
     ((number + 1) * PAGE_SIZE) as u64
 }
@@ -310,13 +311,13 @@ fn decode_summary(bytes: &[u8]) -> (Total, Covered) {
     (total, Covered { journal, deletes })
 }
 
-/// Writes a new file from its second page on.
+/// Writes a new sorted index file. It starts with the second page; `finish` writes the first page last.
 struct Writer {
     file: Arc<dyn DiskFile>,
     identity: FileIdentity,
     /// The page that is being filled.
     page: Vec<u8>,
-    /// Finished pages that are not written yet, and where they belong.
+    /// Finished pages that are not written yet, and, in `position`, the file offset at which they will be written.
     waiting: Vec<u8>,
     position: u64,
     synced: u64,

@@ -1,8 +1,8 @@
 //! Moves the indexes of sealed volumes and mirrors from memory to sorted files (`sorted_index`).
 //!
-//! A new file is written beside the old one, under the other of two names, while the volume is used. Deletes that
-//! arrive meanwhile are recorded and then applied to the new file. After a crash, the next start uses any file that is
-//! whole, and reads the journals from where that file ends.
+//! A sorted file alternates between two names, so the new file is written beside the old one while the volume stays in
+//! use. Deletes that arrive meanwhile are recorded and then applied to the new file. After a crash, the next start uses
+//! a complete file, and reads the journals from the positions that this file records.
 //!
 //! Invariants: a volume that accepts appends is never sorted; a sorted file must list all needles that it covers, so
 //! none is written while damaged ranges wait for repair.
@@ -41,15 +41,16 @@ impl Volume {
         is_usable && (matches!(tail.phase, Phase::Sealed { .. }) || self.role == ReplicaRole::Mirror)
     }
 
-    /// The sorted file names positions in both journals. Call this before a journal is rewritten, and hold the returned
-    /// guard until that is done. It removes the sorted file, so the next start reads both journals in full.
+    /// Removes the sorted file, because it records positions in both journals that become invalid when a journal is
+    /// rewritten. Call this before the rewrite, and hold the returned guard until the rewrite is done. The next start
+    /// then reads both journals in full.
     pub(crate) fn forget_positions(&self) -> Result<MutexGuard<'_, ()>, DiskError> {
         let sorting = self.sorting.lock();
         self.files.sorted.iter().try_for_each(|path| self.disk.remove(path))?;
         Ok(sorting)
     }
 
-    /// Writes the index to a new sorted file, and uses that. Blocks.
+    /// Writes the index to a new sorted file, and switches to that file. Blocks.
     ///
     /// # Errors
     /// `Unsealed`; `DiskFull`, `Disk`: the index stays as it is.
@@ -108,8 +109,8 @@ impl Volume {
 }
 
 impl VolumeSet {
-    /// The volumes whose indexes take more memory than they should: `sort_index` moves them to the disk. Call it
-    /// from time to time.
+    /// Returns the volumes whose indexes take more memory than they should. Call it periodically, and pass each volume
+    /// to `sort_index`, which moves its index to the disk.
     pub fn unsorted_indexes(&self) -> Vec<VolumeId> {
         self.all_opened().iter().filter(|volume| volume.wants_sorting()).map(|volume| volume.id()).collect()
     }

@@ -1,7 +1,7 @@
-//! The state file of a volume: what must survive a restart and is not in the needles.
+//! The state file of a volume. It stores the state that must survive a restart and can't be derived from the needles.
 //!
-//! One record (`RecordKind::VolumeState`, version 1), replaced as a whole: at creation, when the volume is fenced and
-//! sealed, and at a clean shutdown. See docs/formats/volume.md.
+//! The file contains one record (`RecordKind::VolumeState`, version 1). It is written as a whole at creation, when the
+//! volume is fenced, when it is sealed, and at a clean shutdown. See docs/formats/volume.md.
 
 use std::path::Path;
 

@@ -16,7 +16,7 @@ pub struct VolumeHeader {
 /// The role of a file for its volume. The state file stores the variant's index, so never reorder or reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaRole {
-    /// The only replica of its datacenter: durable bytes are committed.
+    /// The volume's only replica in its datacenter. Bytes are committed as soon as they are durable.
     Sole,
     /// The copy of another datacenter's volume.
     Mirror,
@@ -88,10 +88,11 @@ pub struct VolumeStatus {
     pub fenced: bool,
     pub mirror: bool,
     pub role: ReplicaRole,
-    /// Bytes of the file that are durable here: above `committed` while other replicas do not have them yet.
+    /// Bytes of the file that are durable here. This exceeds `committed` while other replicas do not have all of them
+    /// yet.
     pub durable: u64,
-    /// The outcome of appends in flight at the last stop is undecided: more than `committed` may have been
-    /// acknowledged.
+    /// Appends were in flight when the process last stopped, and their outcome is still unknown. Bytes after
+    /// `committed` may have been acknowledged.
     pub unsettled: bool,
     /// An unfinished copy of a sealed volume: a needle that is missing here may still exist in another replica.
     pub filling: bool,
@@ -102,8 +103,8 @@ pub struct VolumeStatus {
     pub space: VolumeSpace,
     /// Damaged ranges that were found at startup, by a scan or by a read.
     pub damaged: Vec<DamagedRange>,
-    /// Damaged entries of the delete journal: deleted needles that may be readable again. Their objects' rows stay
-    /// deleted.
+    /// The number of damaged entries in the delete journal. The needles that they deleted may be readable again. Their
+    /// objects' rows stay deleted.
     pub deletes_damaged: u64,
     /// Why the volume is read-only, if it failed.
     pub failed: Option<String>,

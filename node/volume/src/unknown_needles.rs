@@ -1,8 +1,8 @@
-//! Lists the live needles of a volume that its caller does not know, with the first bytes of their data. This serves
-//! the sweep for needles of failed writes (horizon-before-sweep).
+//! Lists the live needles of a volume whose keys are not in a given list, with the first bytes of their data. The sweep
+//! uses this to find needles that failed writes left behind (horizon-before-sweep).
 //!
-//! Invariants: it changes nothing; the order is that of the offsets, and so of the stamps; a needle that fails its
-//! checksum is not listed.
+//! Invariants: listing changes nothing; needles are listed in offset order, which is also stamp order; a needle that
+//! fails its checksum is not listed.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::reader::blocking;
 use crate::volume::Volume;
 use crate::{VolumeError, VolumeSet};
 
-/// Most needles that are read in one step: at most 64 KiB of each.
+/// The maximum number of needles that one step reads. It reads at most 64 KiB of each needle's data.
 const NEEDLES_IN_STEP: usize = 256;
 
 /// A needle and the start of its data.

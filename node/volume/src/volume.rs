@@ -33,7 +33,7 @@ use crate::replica_file::Pending;
 use crate::state::{Phase, VolumeState};
 use crate::{DamagedRange, FenceReport, ReplicaRole, VolumeError, VolumeHeader, VolumeSpace, VolumeStatus};
 
-/// Most damaged ranges that are listed for one volume.
+/// The maximum number of damaged ranges that are listed for one volume.
 const DAMAGED_RANGES_MAX: usize = 65_536;
 /// The index journal of a volume of this datacenter is synced after this many bytes of needles, which limits what
 /// recovery scans after a power cut.
@@ -85,13 +85,13 @@ impl Files {
 #[derive(Debug)]
 pub(crate) struct Tail {
     pub(crate) committed: u64,
-    /// Length that is durable here: above `committed` only in a replicated volume.
+    /// The length that is durable here. It can exceed `committed` only in a replicated volume.
     pub(crate) durable: u64,
     pub(crate) closed: Timestamp,
     /// The timestamp that `closed` should reach. No later append gets a stamp up to it, but a needle in flight may have
     /// one.
     pub(crate) close_wanted: Timestamp,
-    /// The recorded committed length that startup found: above `committed` when acknowledged bytes are missing.
+    /// The recorded committed length that startup found. It exceeds `committed` when acknowledged bytes are missing.
     pub(crate) acknowledged: u64,
     /// The durable length at startup. While `committed` is below it, more than `committed` may have been acknowledged,
     /// because a power cut can lose the record of a commit.
@@ -101,16 +101,16 @@ pub(crate) struct Tail {
     pub(crate) phase: Phase,
     pub(crate) epoch: Epoch,
     pub(crate) failed: Option<String>,
-    /// The volume failed because the disk was full. Such a failure ends with the volume's epoch.
+    /// The volume failed because the disk was full. Such a failure is cleared when the epoch ends.
     pub(crate) found_no_space: bool,
     pub(crate) stopping: bool,
     pub(crate) damaged: Vec<DamagedRange>,
 }
 
 impl Tail {
-    /// The volume accepts no more appends in this epoch. This clears an out-of-space failure, because the bytes of the
-    /// failed write will be truncated or overwritten. The needles of that write may still be durable on other replicas,
-    /// so they stay in flight until the volume is sealed (closed-before-watermark).
+    /// Call this when the volume stops accepting appends in this epoch. It clears an out-of-space failure, because the
+    /// bytes of the failed write will be truncated or overwritten. The needles of that write may still be durable on
+    /// other replicas, so they stay in flight until the volume is sealed (closed-before-watermark).
     pub(crate) fn end_epoch(&mut self) {
         if std::mem::take(&mut self.found_no_space) {
             self.failed = None;
@@ -134,7 +134,7 @@ pub(crate) struct Volume {
     pub(crate) deletes: DeleteJournal,
     pub(crate) deletes_damaged: AtomicU64,
     pub(crate) tail: Mutex<Tail>,
-    /// Held during the I/O by the thread that writes needles.
+    /// The thread that writes needles holds this lock during its I/O.
     pub(crate) journal: Mutex<Journal>,
     /// Held while a new sorted index is written.
     pub(crate) sorting: Mutex<()>,
@@ -213,7 +213,8 @@ impl Volume {
         self.tail.lock().committed
     }
 
-    /// Refuses appends and mirrored bytes when the volume accepts none.
+    /// Returns an error if the volume accepts no appends or mirrored bytes: it has failed, is no longer open, or is
+    /// stopping.
     pub(crate) fn check_open(&self) -> Result<(), VolumeError> {
         let tail = self.tail.lock();
         if tail.failed.is_none() && tail.phase == Phase::Open && !tail.stopping {
@@ -282,13 +283,13 @@ impl Volume {
         VolumeError::DiskFull(self.id())
     }
 
-    /// Converts the error of a change within the file's existing bytes. After an out-of-space error the change can be
-    /// retried. Other errors fail the volume.
+    /// Converts a disk error from an operation that changes existing bytes of the file, such as a repair. After an
+    /// out-of-space error the change can be retried. Other errors fail the volume.
     pub(crate) fn not_changed(&self, error: &DiskError) -> VolumeError {
         if error.is_no_space() { VolumeError::DiskFull(self.id()) } else { self.fail(error) }
     }
 
-    /// Writes a batch of needles at `start..end`, after all others. It is not durable yet.
+    /// Writes a batch of needles at `start..end`, after all earlier needles. Does not sync the batch.
     pub(crate) fn write_batch(&self, mut pieces: Vec<IoSlice<'_>>, start: u64, end: u64) -> Result<(), DiskError> {
         let zeros = self.ahead.behind(start, end);
         pieces.extend_from_slice(&zeros);
@@ -306,8 +307,9 @@ impl Volume {
         }
     }
 
-    /// Publishes durable needles up to `to`. The journal is written first, so that it proves the commit after a kill.
-    /// The index is updated before the length, so that a reader that sees the new length can read everything before it.
+    /// Publishes durable needles up to `to`. The journal is written first, so that recovery finds the commit if the
+    /// process is killed. The index is updated before the length, so that a reader that sees the new length can read
+    /// everything before it.
     pub(crate) fn commit(
         &self,
         journal: &mut Journal,
@@ -358,8 +360,9 @@ impl Volume {
         }
     }
 
-    /// `first` is the stamp of the first uncommitted needle, if there is one. Stamps rise, so everything below it is
-    /// committed: `closed` advances even if the volume is never idle.
+    /// Advances `closed` while needles are still in flight, so that it also advances in a volume that is never idle.
+    /// `first` is the stamp of the first uncommitted needle, if there is one. Stamps increase with the offset, so all
+    /// needles with a lower stamp are committed.
     pub(crate) fn end_flight_before(&self, first: Option<Timestamp>) {
         let Some(first) = first else { return self.end_flight() };
         let mut tail = self.tail.lock();
@@ -372,11 +375,11 @@ impl Volume {
         }
     }
 
-    /// Ensures that no later append gets a stamp up to `t`; the caller has made the clock observe it. Returns true when
-    /// `closed` advanced.
+    /// Ensures that no later append gets a stamp up to `t`. The caller must have advanced the clock to `t`. Returns
+    /// true when `closed` advanced.
     ///
-    /// A failed volume is not closed before it is sealed: its needles in flight may still turn out to be durable
-    /// (closed-before-watermark).
+    /// The closed timestamp of a failed volume does not advance until the volume is sealed, because its needles in
+    /// flight may still turn out to be durable (closed-before-watermark).
     pub(crate) fn close_through(&self, t: Timestamp) -> bool {
         let mut tail = self.tail.lock();
         let sealed = matches!(tail.phase, Phase::Sealed { .. });
@@ -433,7 +436,7 @@ impl Volume {
         Ok(FenceReport { epoch: tail.epoch, length: tail.durable, committed: tail.committed })
     }
 
-    /// Ends a fenced volume at `length`. The state file is written first, and then a longer file is truncated. If the
+    /// Seals a fenced volume at `length`. The state file is written first, and then a longer file is truncated. If the
     /// process stops in between, the next start truncates the file before it serves reads (committed-bytes-only).
     pub(crate) fn seal_at(&self, epoch: Epoch, length: u64) -> Result<(), VolumeError> {
         let volume = self.id();
@@ -515,8 +518,8 @@ impl Volume {
         self.tail.lock().stopping = true;
     }
 
-    /// Records the committed length, in case the next start finds its index journal damaged. Also cuts off the
-    /// preallocated zeros.
+    /// Records the committed length in the state file, in case the next start finds its index journal damaged. Also
+    /// cuts off the preallocated zeros.
     pub(crate) fn settle(&self) -> Result<(), DiskError> {
         let _lifecycle = self.lifecycle.lock();
         let journal = self.journal.lock();
@@ -545,7 +548,7 @@ impl Volume {
         state.write(&*self.disk, &self.files.state)
     }
 
-    /// Lists a damaged range, once. Returns false if it was listed before.
+    /// Adds a range to the list of damaged ranges. Returns false if it is already listed.
     pub(crate) fn note_damage(&self, range: DamagedRange) -> bool {
         let mut tail = self.tail.lock();
         if tail.damaged.iter().any(|known| known.offset == range.offset) {
@@ -560,7 +563,8 @@ impl Volume {
         true
     }
 
-    /// Whether a volume that accepts appends has this key.
+    /// Whether a live or pending needle has this key. Use it only for a volume that accepts appends, because it does
+    /// not search the sorted index.
     pub(crate) fn has_key(&self, key: NeedleKey) -> bool {
         self.index.read().in_memory(key).is_some() || self.pending.lock().has(key)
     }

@@ -11,7 +11,7 @@ const READ_SIZE: usize = 1 << 20;
 /// each read, and those bytes are then read twice.
 const DEVICE_READ_SIZE: usize = 4 << 20;
 
-/// A file's bytes up to `end`; one range of them is in memory.
+/// A view of a file up to the offset `end`. The range that was read last is buffered in memory.
 pub(crate) struct Window {
     file: Arc<dyn DiskFile>,
     end: u64,
@@ -26,7 +26,7 @@ impl Window {
         Self { file, end, start: 0, bytes: Vec::new(), is_from_device: false }
     }
 
-    /// Reads from the device and not from the page cache, and leaves nothing there.
+    /// Creates a window that reads from the device. It drops the range from the page cache before and after each read.
     pub(crate) fn from_device(file: Arc<dyn DiskFile>, end: u64) -> Self {
         Self { is_from_device: true, ..Self::new(file, end) }
     }
@@ -40,7 +40,7 @@ impl Window {
         self.file.length()
     }
 
-    /// `size` bytes from `offset`, fewer only at the end.
+    /// Returns `size` bytes from `offset`, or fewer at the end of the window or the file.
     pub(crate) fn get(&mut self, offset: u64, size: usize) -> Result<&[u8], DiskError> {
         let size = size.min(usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX));
         if size == 0 {

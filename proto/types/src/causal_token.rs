@@ -5,7 +5,8 @@
 //! It is neither a secret nor a permission: a forged token can only delay its own request. The text is the hex form of
 //! a record (kind `CausalToken`), so it has a version and a checksum; see docs/formats/causal-token.md.
 //!
-//! Invariants: one entry per datacenter, ordered by id, none at zero; so the text has at most `TEXT_LENGTH_MAX` bytes.
+//! Invariants: one entry per datacenter, ordered by id; no entry has the timestamp zero. So the text has at most
+//! `TEXT_LENGTH_MAX` bytes.
 
 use crate::{
     DatacenterId, Plant, Planted, RecordError, RecordKind, Sound, Stamp, Timestamp, decode_record, encode_record,
@@ -17,7 +18,7 @@ const ORIGINS_MAX: usize = 254;
 /// A longer text is refused before it is decoded: 12 bytes per origin and the record's frame, in hex.
 const TEXT_LENGTH_MAX: usize = 2 * (12 * ORIGINS_MAX + 8);
 
-/// The greatest stamp seen of each datacenter.
+/// For each datacenter, the greatest of its stamps that the client may have seen.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CausalToken(Vec<(DatacenterId, Timestamp)>);
 
@@ -52,7 +53,7 @@ impl CausalToken {
         self.note_through(stamp.datacenter, stamp.timestamp);
     }
 
-    /// Records that everything of `origin` up to `through` may have been seen.
+    /// Records that the client may have seen any write of `origin` that is stamped up to `through`.
     pub fn note_through(&mut self, origin: DatacenterId, through: Timestamp) {
         if through == Timestamp::ZERO {
             return;

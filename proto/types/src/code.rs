@@ -1,5 +1,6 @@
-//! Replica codes `xyz`: copies beyond the first — x in other datacenters, y in other racks, z on other nodes of the
-//! rack. `topology` decides which codes a given layout of datacenters, racks and nodes can satisfy.
+//! Replica codes. A code `xyz` counts the copies in addition to the first: x in other datacenters, y in other racks, z
+//! on other nodes of the rack. `topology` decides which codes a given layout of datacenters, racks and nodes can
+//! satisfy.
 
 use std::fmt;
 use std::str::FromStr;
@@ -47,8 +48,8 @@ impl ReplicaCode {
         self.other_datacenters + self.other_racks + self.same_rack + 1
     }
 
-    /// The default code of a cluster with this many datacenters, each with this many nodes and racks: a copy in every
-    /// datacenter and, if there is a second node, a second local copy, in another rack if possible.
+    /// The default code of a cluster with this many datacenters, each with this many nodes and racks. Every datacenter
+    /// keeps a copy. If there is a second node, the owning datacenter keeps a second copy, in another rack if possible.
     pub fn for_shape(datacenters: u8, nodes: u16, racks: u16) -> Self {
         Self {
             other_datacenters: datacenters.saturating_sub(1).min(9),

@@ -1,8 +1,8 @@
 //! Which versions of commands and rows may be written while nodes of several releases run.
 //!
-//! A release that introduces a new version of a durable format raises [`FeatureLevel::NEWEST`]. It reads the new
-//! version at once, but writes it only where that level is in force. So nodes can be upgraded one at a time, and rolled
-//! back until the last one has been upgraded. docs/formats/README.md lists the levels.
+//! A release that introduces a new version of a durable format raises [`FeatureLevel::NEWEST`]. It can read the new
+//! version from the start, but writes it only when all members understand that level. So nodes can be upgraded one at a
+//! time, and rolled back until the last one has been upgraded. docs/formats/README.md lists the levels.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +15,8 @@ impl FeatureLevel {
     /// The level of this release.
     pub const NEWEST: Self = Self(2);
 
-    /// The level that may be used among members: the newest that all of them understand. A member whose level is not
-    /// known counts as the first release.
+    /// Returns the newest level that all members understand. A member whose level is unknown counts as level 0, that of
+    /// the first release.
     pub fn in_force(members: impl IntoIterator<Item = Option<Self>>) -> Self {
         members.into_iter().map(Option::unwrap_or_default).min().unwrap_or_default()
     }

@@ -1,7 +1,8 @@
 //! A fid names one needle: volume id, needle key and cookie, with the text form `3,01637037d6`.
 //!
-//! Text: volume id in decimal, a comma, the key in hex without leading zero bytes, the cookie as 8 hex digits. A `/` is
-//! accepted instead of the comma, and the REST gateway ignores a file extension after the cookie.
+//! The text consists of the volume id in decimal, a comma, the key in hex without leading zero bytes, and the cookie as
+//! 8 hex digits. A `/` is accepted instead of the comma, and the REST gateway ignores a file extension after the
+//! cookie.
 
 use std::fmt;
 use std::str::FromStr;
@@ -52,7 +53,8 @@ impl FromStr for Fid {
 }
 
 impl Fid {
-    /// Parses a fid from the volume's digits, and the key with the cookie.
+    /// Parses a fid from its two parts: `volume` is the text before the comma, and `rest` is the key followed by the
+    /// cookie.
     ///
     /// # Errors
     /// The same errors as `from_str`.

@@ -134,7 +134,7 @@ impl VolumeId {
         Ok(Self(counter * 256 + u32::from(datacenter.get())))
     }
 
-    /// From a number received from a peer, a file or a client.
+    /// Validates a volume id that was received as a number from a peer, a file or a client.
     ///
     /// # Errors
     /// `DatacenterOutOfRange` when its low byte is not a valid datacenter.
@@ -229,7 +229,7 @@ bytes_id!(
 );
 
 impl BucketId {
-    /// Derives the id of incarnation `deletions` (the count of completed deletions) of a bucket name.
+    /// Derives a bucket's id from its name. `deletions` is the number of completed deletions of buckets with this name.
     pub fn derive(name: &crate::BucketName, deletions: u32) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("meridian bucket id v1");
         hasher.update(&deletions.to_le_bytes());

@@ -16,25 +16,27 @@ pub const PART_SIZE_MAX: u64 = 5 << 30;
 pub const PART_SIZE_MIN: u64 = 5 << 20;
 /// Greatest part number (S3).
 pub const PART_NUMBER_MAX: u16 = 10_000;
-/// Most references to chunks, or to runs of them, in one row. An object of 5 TiB has one or two for each of its parts.
+/// Maximum number of references to chunks, or to runs of chunks, in one row. An object of 5 TiB needs one or two
+/// references for each of its parts.
 pub const CHUNKS_IN_ROW_MAX: usize = 32_768;
-/// Most user metadata of an object, in bytes of names and values (S3).
+/// Maximum size of an object's user metadata, in bytes of names and values (S3).
 pub const USER_METADATA_SIZE_MAX: usize = 2048;
-/// Most entries of one LIST page (S3).
+/// Maximum number of entries in one LIST page (S3).
 pub const LIST_PAGE_MAX: usize = 1000;
 /// Largest encoded mutation that a raft group accepts.
 pub const MUTATION_SIZE_MAX: usize = 3 << 20;
-/// Most bytes of log entries in one pulled batch, before compression.
+/// Maximum size of the log entries in one pulled batch, before compression.
 pub const LOG_BATCH_SIZE_MAX: usize = 2 << 20;
-/// Most entries in one pulled batch of one partition.
+/// Maximum number of entries in one pulled batch of one partition.
 pub const LOG_BATCH_ENTRIES_MAX: usize = 2048;
 /// A download may continue for this long after its object was replaced or deleted. While the object exists, a download
 /// has no time limit.
 pub const READ_AFTER_REPLACEMENT_MS_MAX: u64 = 60_000;
-/// A remote stamp further ahead than this is not merged; its stream is held.
+/// The default limit on clock skew. If a stamp from another datacenter is further ahead of the local clock than this,
+/// it is not merged, and the replication stream that carries it is held.
 pub const CLOCK_SKEW_MS_MAX_DEFAULT: u64 = 500;
-/// Most partitions of a cluster; the ids above are reserved (the catalog is one).
+/// Maximum number of partitions in a cluster. Higher partition ids are reserved; the catalog uses one of them.
 pub const PARTITIONS_MAX: u16 = 4096;
-/// Most entries of one partition's log that are retained only because a webhook has not received their events. Beyond
-/// this limit the webhook misses events, and the missed events are counted.
+/// Maximum number of entries in one partition's log that are retained only because a webhook has not received their
+/// events. Beyond this limit the webhook misses events, and the missed events are counted.
 pub const EVENT_LOG_ENTRIES_MAX: u64 = 1 << 18;

@@ -1,8 +1,9 @@
-//! Maps a key to its partition: the same in every datacenter, fixed for the life of the cluster.
+//! Maps a key to its partition. The mapping is the same in every datacenter, and is fixed for the life of the cluster.
 
 use crate::{BucketId, ObjectKey, PartitionId};
 
-/// `hash(bucket id, key) mod partitions`, with the first eight bytes (little-endian) of blake3.
+/// Returns `hash(bucket id, key) mod partitions`. The hash is the first eight bytes of the blake3 digest, read as a
+/// little-endian number.
 ///
 /// `partitions` is the cluster's number of partitions, at least 1.
 pub fn partition_of(bucket: BucketId, key: &ObjectKey, partitions: u16) -> PartitionId {

@@ -1,36 +1,38 @@
 //! Switches that plant deliberate bugs in the production code, to test that the simulation's checkers find them
-//! (docs/adr/0015). Where a rule is enforced, that line calls its [`Plant`] to decide whether to break the rule.
+//! (docs/adr/0015). The code that enforces a rule calls its [`Plant`] to decide whether to break that rule.
 //!
 //! Shipped binaries use [`Sound`], an empty type that always returns false: the compiler drops the other branch. The
 //! only other implementation is in `chaos`, which no binary depends on; a tidy test checks both.
 //!
-//! Invariants: a plant is chosen by its type when a value is made, and never from configuration, the environment or a
-//! build flag; code outside the pure crates and `chaos` names no planted bug.
+//! Invariants: the active bugs are chosen by the `Plant` type with which a value is constructed, and never by
+//! configuration, the environment or a build flag; code outside the pure crates and `chaos` names no planted bug.
 
 /// One bug, at one line of the shipped code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Planted {
     /// Of two writes, the one with the later wall-clock millisecond wins. On a tie, the existing write wins.
     WallClockWins,
-    /// The clock guard returns the wall clock's reading, without a bound and without checking it
+    /// The clock guard issues stamps from the wall clock without checking the clock or the durable bound
     /// (stamps-below-durable-bound).
     WallClockStamped,
     /// Stamps of other datacenters are compared, but not merged into the clock or the partition (stamps-only-rise).
     RemoteStampNotMerged,
     /// A local mutation is applied without checking that its stamp is above those applied before (stamps-only-rise).
     StampOrderNotChecked,
-    /// Tombstones are dropped as soon as this datacenter's own log is closed past them (reclaim-after-all-members).
+    /// Tombstones are dropped as soon as this datacenter's own closed timestamp has passed them, although other members
+    /// may not have them yet (reclaim-after-all-members).
     TombstoneDroppedEarly,
-    /// A cursor moves over a batch before its last row is applied.
+    /// A cursor advances past a batch before the batch's last row is applied.
     CursorBeforeRows,
     /// A LIST that continues after a key skips all keys that start with that key.
     ListLosesRange,
     /// A pull's cursor is compared by its sequence number alone (rollback-detected).
     CursorNotCompared,
-    /// A volume that was not known before its first report is left out of the minimum (closed-before-watermark).
+    /// A volume that appears in a report for the first time is left out of the data watermark, instead of counting from
+    /// zero (closed-before-watermark).
     UnknownVolumeIgnored,
-    /// Superseded bytes are released when all members see the newer version, not when all have its bytes
-    /// (reclaim-after-all-members).
+    /// The bytes of a superseded version are reclaimed as soon as all members have the newer version's metadata,
+    /// without waiting for its bytes (reclaim-after-all-members).
     ReclaimedAtStableMeta,
     /// The parts of a completed upload are queued for reclaim although the object refers to their chunks
     /// (reclaim-after-all-members).
@@ -44,14 +46,16 @@ pub enum Planted {
     ReplacedFileDroppedEarly,
     /// A copy is committed although the replicas have changed since it was planned (steps-name-their-plan).
     StalePlanCommitted,
-    /// A replica whose file is missing counts as one of length zero when a volume is sealed (seal-keeps-acknowledged).
+    /// When a volume is sealed, a replica whose file is missing counts as a replica of length zero
+    /// (seal-keeps-acknowledged).
     WipedReplicaBelieved,
-    /// A replica that has recorded a seal's epoch still accepts appends of the previous one (seal-keeps-acknowledged).
+    /// A replica that has recorded a seal's epoch still accepts appends of the previous epoch
+    /// (seal-keeps-acknowledged).
     FencedReplicaAppends,
     /// A secondary acknowledges a batch before it is synced.
     AcknowledgedBeforeSync,
-    /// The response's token omits datacenters that the request's token names, if the response shows nothing of them
-    /// (session-waits-for-token).
+    /// The response's token omits datacenters that the request's token names, if the response contains no write from
+    /// those datacenters (session-waits-for-token).
     SessionForgetsOrigin,
     /// A bucket that is frozen for its deletion still accepts mutations (freeze-bucket-everywhere).
     WriteFreezeIgnored,
@@ -70,13 +74,15 @@ pub enum Planted {
     SilentDiskTakenForLost,
     /// The data that a datacenter held before its disks were lost is still counted as stored (lost-disks-hold-nothing).
     LostDisksCounted,
-    /// Writes that arrived elsewhere after the last report of their datacenter are not shown as being at risk.
+    /// A write whose row has reached another datacenter without its bytes is not shown as being at risk, if the write
+    /// is newer than the last report of its own datacenter.
     RowsAfterReportIgnored,
-    /// A copy from another datacenter leaves out the tombstones (absence-is-merged).
+    /// A full copy from another datacenter leaves out the tombstones (absence-is-merged).
     CopyWithoutTombstones,
-    /// The cursors move before all rows of a copy are merged.
+    /// The cursors advance before all rows of a full copy are merged.
     CursorBeforeCopiedRows,
-    /// A tombstone is not stored separately when its log entry is cut (trim-the-released).
+    /// When a tombstone's log entry is truncated, no marker is stored to release the tombstone later
+    /// (trim-the-released).
     CutTombstonesForgotten,
     /// A new datacenter starts its full copy before all members have included it in their watermarks, at zero
     /// (silent-member-counts-zero).
@@ -88,7 +94,7 @@ pub enum Planted {
     SilentSurvivorIgnored,
     /// A comparison of two datacenters reports writes in transit as differences.
     FlightIsDifference,
-    /// The cursor of a webhook moves over events before they are accepted (events-wait-for-accept).
+    /// The cursor of a webhook advances past events before the webhook has accepted them (events-wait-for-accept).
     EventCursorBeforeAccept,
     /// A log is trimmed although a webhook has not received its events (events-wait-for-accept).
     EventLogTrimmed,
@@ -101,7 +107,7 @@ pub enum Planted {
     MovedBytesReclaimed,
     /// A datacenter that receives the new name of an object does not record its old names (one-owner-after-a-move).
     OldNamesNotNoted,
-    /// An object that is renamed twice names only the last of its old names (one-owner-after-a-move).
+    /// An object that is renamed twice records only the most recent of its old names (one-owner-after-a-move).
     EarlierNamesForgotten,
     /// An old name stays removed although the new one was lost with its datacenter (one-owner-after-a-move).
     OldNameNotRestored,

@@ -1,5 +1,6 @@
-//! Positions in the replication log (rollback-detected): origin, incarnation, dense sequence, and the hash of the
-//! entry, which covers the whole history before it. A cursor is the position that a datacenter has applied.
+//! Positions in the replication log (rollback-detected). A position consists of the origin datacenter, its incarnation,
+//! a sequence number, and the hash of the entry. The hash also covers all earlier entries. A cursor is the position up
+//! to which a datacenter has applied a log.
 
 use std::fmt;
 
@@ -7,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DatacenterId, Incarnation};
 
-/// The number of an entry in its origin's log of one partition: dense, from 1. 0 means "before the first entry".
+/// The number of an entry in its origin's log of one partition. Entries are numbered from 1 without gaps. Zero means
+/// "before the first entry".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Sequence(pub u64);
 
@@ -39,7 +41,8 @@ impl EntryHash {
     /// Before the first entry.
     pub const START: EntryHash = EntryHash([0; 16]);
 
-    /// The hash of `entry` (its encoded bytes) after the history that ends in `self`.
+    /// Returns the hash of the next entry. `self` is the hash of the previous entry, and `entry` is the encoded next
+    /// one.
     pub fn chain(self, entry: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.0);

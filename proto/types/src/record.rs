@@ -94,7 +94,7 @@ pub fn encode_record<T: Serialize>(kind: RecordKind, version: u8, body: &T) -> V
 /// Checks and decodes a record; versions above `version` are refused.
 ///
 /// # Errors
-/// Names the check that failed; no part of such a record is returned.
+/// The error names the check that failed. No part of an invalid record is returned.
 pub fn decode_record<T: DeserializeOwned>(kind: RecordKind, version: u8, bytes: &[u8]) -> Result<T, RecordError> {
     let (body, rest) = postcard::take_from_bytes(open_record(kind, version, bytes)?)
         .map_err(|error| RecordError::Body { kind, reason: error.to_string() })?;
@@ -104,7 +104,7 @@ pub fn decode_record<T: DeserializeOwned>(kind: RecordKind, version: u8, bytes: 
     Ok(body)
 }
 
-/// Decodes only the first fields of a record, borrowed from it. `T` names these fields and no others.
+/// Decodes only the first fields of a record. `T` declares exactly these fields, and may borrow from `bytes`.
 ///
 /// # Errors
 /// As `decode_record`: the whole record is checked.

@@ -36,9 +36,10 @@ pub fn is_forgotten(status: &tonic::Status) -> bool {
     status.code() == tonic::Code::Unauthenticated && status.message() == FORGOTTEN_NOTICE
 }
 
-/// Why a request is refused because of its sender. As a `tonic::Status`: FAILED_PRECONDITION for another cluster or
-/// protocol, INVALID_ARGUMENT for a caller that does not decode, UNAUTHENTICATED only for a removed node and for a node
-/// of a forgotten datacenter.
+/// Why a request is refused because of its sender. As a `tonic::Status`, a wrong cluster, protocol, datacenter or
+/// target node is FAILED_PRECONDITION. A caller that does not decode is INVALID_ARGUMENT. A certificate that names
+/// another node or no member is PERMISSION_DENIED. UNAUTHENTICATED is used only for a removed node and for a node of a
+/// forgotten datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallerError {
     #[error("the request comes from cluster {theirs}, but this node belongs to cluster {ours}")]
@@ -147,7 +148,7 @@ impl Members {
         self.0.write().unwrap_or_else(PoisonError::into_inner).forgotten = Arc::new(forgotten);
     }
 
-    /// Raised when the members change; never 0.
+    /// A counter that increases when the list of members is replaced. It is never 0.
     pub fn version(&self) -> u64 {
         self.0.read().unwrap_or_else(PoisonError::into_inner).version
     }

@@ -23,7 +23,7 @@ use crate::tls::Identity;
 /// The timeouts after which a link is considered failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkTimings {
-    /// Name resolution, TCP and TLS together.
+    /// The time limit for name resolution, the TCP connection and the TLS handshake together.
     pub connect_timeout: Duration,
     /// A ping is sent after this long without a frame, also while no request is open.
     pub keep_alive_interval: Duration,
@@ -85,13 +85,14 @@ pub(crate) fn endpoint(address: &str, timings: &LinkTimings) -> Result<Endpoint,
     Ok(endpoint)
 }
 
-/// A raft client with the raised message limit. The size of requests is checked only by the server, which returns a
-/// clear error. With tonic's client-side limit, an oversized request would look like a broken connection.
+/// A raft client that accepts responses of up to `RAFT_MESSAGE_SIZE_MAX`, which is above tonic's default. The size of
+/// requests is checked only by the server, which returns a clear error. With tonic's client-side limit, an oversized
+/// request would look like a broken connection.
 pub fn raft_client(channel: Channel) -> RaftClient<Channel> {
     RaftClient::new(channel).max_decoding_message_size(RAFT_MESSAGE_SIZE_MAX)
 }
 
-/// A replication client with the raised message limit; as `raft_client`.
+/// Like `raft_client`, for the replication service. It accepts responses of up to `REPLICATION_MESSAGE_SIZE_MAX`.
 pub fn replication_client(channel: Channel) -> ReplicationClient<Channel> {
     ReplicationClient::new(channel).max_decoding_message_size(REPLICATION_MESSAGE_SIZE_MAX)
 }

@@ -1,5 +1,5 @@
-//! Connections to other nodes: over TCP, or over a simulated network in tests. Both gRPC and bulk connections use it,
-//! so that injected faults affect both.
+//! Connections to other nodes: over TCP, or over a simulated network in tests. Both gRPC and bulk connections are made
+//! by `Dialer`, so that injected faults affect both.
 //!
 //! This module adds TLS and a connect timeout only to gRPC channels. For other connections the caller adds them, in the
 //! same way on both networks.
@@ -72,7 +72,7 @@ impl Dialer {
         })
     }
 
-    /// `crate::channel` over this network.
+    /// Like `crate::channel`, but the channel connects through this dialer.
     ///
     /// # Errors
     /// As `crate::channel`.

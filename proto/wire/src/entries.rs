@@ -80,7 +80,8 @@ pub fn pack_entries(entries: Vec<Bytes>, accept_zstd: bool) -> Result<PackedEntr
 /// Unpacks the entries of a batch, in order. They are slices of one buffer.
 ///
 /// # Errors
-/// Names the announced value that does not match; no part of such a block is returned.
+/// The error names the announced size, count or encoding that does not match the block. No part of such a block is
+/// returned.
 pub fn unpack_entries(batch: &PartitionBatch) -> Result<Vec<Bytes>, EntriesError> {
     let announced = batch.entries_size_bytes as usize;
     if announced > ENTRIES_SIZE_MAX {

@@ -91,7 +91,7 @@ pub fn code(field: &'static str, text: &str) -> Result<ReplicaCode, FieldError> 
 /// The log position in a message field.
 ///
 /// # Errors
-/// `Missing`, `Length` or `Range`, which is also returned if only one of the sequence and the hash is zero.
+/// `Missing`, `Length` or `Range`. `Range` is also returned if only one of the sequence and the hash is zero.
 pub fn position(field: &'static str, value: Option<&Position>) -> Result<LogPosition, FieldError> {
     let value = required(field, value)?;
     let position = LogPosition {
@@ -106,8 +106,8 @@ pub fn position(field: &'static str, value: Option<&Position>) -> Result<LogPosi
     Ok(position)
 }
 
-/// Text for an operator that was received from a peer: truncated to `DETAIL_LENGTH_MAX` characters, with control
-/// characters replaced, so that it is safe in a log line or on a terminal.
+/// Makes a peer's text safe to show in a log line or on a terminal. Truncates it to `DETAIL_LENGTH_MAX` characters, and
+/// replaces control characters with spaces.
 pub fn detail(text: &str) -> String {
     text.chars().take(DETAIL_LENGTH_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

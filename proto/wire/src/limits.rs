@@ -7,10 +7,10 @@ use meridian_types::limits::{LOG_BATCH_SIZE_MAX, MUTATION_SIZE_MAX, PARTITIONS_M
 pub const RAFT_MESSAGE_SIZE_MAX: usize = 32 << 20;
 /// Largest message of the replication service: the batches of many partitions in one response.
 pub const REPLICATION_MESSAGE_SIZE_MAX: usize = 32 << 20;
-/// Most bytes of entries that a pull may request in one response; the response still fits into a message if one entry
-/// exceeds this limit.
+/// Maximum size of the entries that a pull may request in one response. A response may exceed this size by one entry,
+/// and still fits into a message.
 pub const PULL_SIZE_MAX: usize = 16 << 20;
-/// Most cursors of one pull: every partition and the catalog.
+/// Maximum number of cursors in one pull: one for each partition, and one for the catalog.
 pub const PULL_CURSORS_MAX: usize = PARTITIONS_MAX as usize + 1;
 /// Largest entries block of one partition's batch before compression: a full batch, one entry that is sent whole
 /// although it exceeds the limit, and their framing.
@@ -18,13 +18,13 @@ pub const ENTRIES_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX + MUTATION_SIZE_MAX + (1 
 /// Longest text for an operator (a refusal, a reason) that is accepted from a peer.
 pub const DETAIL_LENGTH_MAX: usize = 512;
 
-/// HTTP/2 flow-control window of one stream: 8 MiB sustain 40 MB/s over 200 ms.
+/// HTTP/2 flow-control window of one stream: 8 MiB sustain 40 MB/s at a round-trip time of 200 ms.
 pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// HTTP/2 flow-control window of one connection.
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Most connections at the gRPC port. Every other node of the cluster needs a few.
+/// Maximum number of connections at the gRPC port. Every other node of the cluster needs a few.
 pub const CONNECTIONS_MAX: usize = 1024;
-/// Most requests that one connection may have open at a server.
+/// Maximum number of requests that one connection may have open at a server.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 /// Largest header list of an internal request.
 pub const HEADER_LIST_SIZE_MAX: u32 = 16 << 10;

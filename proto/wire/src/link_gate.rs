@@ -21,10 +21,11 @@ use tonic::transport::server::Connected;
 
 use crate::caller::Members;
 
-/// The reason that a caller and the status screen show.
+/// The error message for connections that the gate refuses or breaks. The status screen shows it too.
 const CLOSED: &str = "the links of this datacenter are closed for a drill";
 
-/// Shared by everything that connects a node to other datacenters.
+/// A switch that closes all of a node's connections to other datacenters. Everything that makes or accepts such
+/// connections shares one gate.
 #[derive(Clone)]
 pub struct LinkGate(Arc<State>);
 

@@ -1,5 +1,5 @@
-//! Checks the client certificates at the bulk port: only certificates of the cluster's authority that name a member are
-//! accepted.
+//! Checks the client certificates at the bulk port: a certificate is accepted only if the cluster's certificate
+//! authority has issued it and it names a member of the cluster.
 //!
 //! The check is part of the handshake, so that no route of the port can be reached without it.
 

@@ -1,5 +1,6 @@
-//! Mutual TLS for the connections of the gRPC port. tonic's own TLS keeps its first certificate; here each connection
-//! uses the current one, so that a certificate can be renewed while the port is open.
+//! Mutual TLS for the connections of the gRPC port. The TLS support of tonic keeps using the certificate that it was
+//! started with. With this module, each new connection uses the node's current certificate, so the certificate can be
+//! renewed while the port is open.
 //!
 //! Invariants: a handshake ends within `HANDSHAKE_TIMEOUT` and never delays another; a connection without a
 //! certificate of the cluster's authority is never served.
@@ -16,7 +17,8 @@ use tonic::codegen::tokio_stream::Stream;
 
 use crate::tls::{HANDSHAKE_TIMEOUT, Identity};
 
-/// The connections of `incoming` whose clients have proved an identity.
+/// Performs the TLS handshake on each connection of `incoming`, and yields the connections whose client has presented a
+/// valid certificate.
 pub fn secured<S, IO>(incoming: S, identity: &Identity) -> Secured<S, IO>
 where
     S: Stream<Item = io::Result<IO>>,

@@ -1,7 +1,8 @@
 //! The server side of gRPC: one builder for the whole node, and the services with their message limits.
 //!
-//! It does not bind or spawn; the node does. Invariant: a request above its limit gets RESOURCE_EXHAUSTED instead of
-//! tonic's OUT_OF_RANGE, which none of our services use.
+//! This module binds no socket and spawns no task; the node does both. Invariant: a request that exceeds the message
+//! size limit gets the status RESOURCE_EXHAUSTED. tonic reports this case as OUT_OF_RANGE, and a layer replaces that
+//! status. The replacement is safe because none of our services returns OUT_OF_RANGE.
 
 use http::{HeaderValue, Response};
 use tonic::body::Body;
@@ -21,15 +22,15 @@ use crate::limits::{
 use crate::raft::raft_server::{Raft, RaftServer};
 use crate::replication::replication_server::{Replication, ReplicationServer};
 
-/// Replaces tonic's status for a request above its limit.
+/// The layer that replaces OUT_OF_RANGE, tonic's status for an oversized request, with RESOURCE_EXHAUSTED.
 type Renaming = MapResponseLayer<fn(Response<Body>) -> Response<Body>>;
 
-/// The layers around every service: the members check, then the replacement of the status.
+/// The layers around every service. The first checks that the caller is a member, and the second is `Renaming`.
 type Layers = Stack<Renaming, Stack<InterceptorLayer<MembersOnly>, NoLayer>>;
 
-/// A gRPC server that serves only members of the cluster, by their certificates, and closes silent connections. Add
-/// services, then serve it on `secured(incoming(listener), identity)`: a connection without TLS has no certificate, and
-/// each of its requests is refused.
+/// A gRPC server that serves only callers whose certificate names a member of the cluster. It closes connections that
+/// do not respond to keep-alive pings. Add the services, then serve it on `secured(incoming(listener), identity)`.
+/// Without `secured`, connections have no certificate, and every request is refused.
 pub fn server(members: Members, timings: &LinkTimings) -> Server<Layers> {
     Server::builder()
         .timeout(timings.call_timeout_max)
@@ -38,8 +39,9 @@ pub fn server(members: Members, timings: &LinkTimings) -> Server<Layers> {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        // Over a slow link, many requests arrive together with the resets that their expired deadlines caused. With the
-        // default limit of 20 such streams, the server would close the connection.
+        // Over a slow link, the deadlines of many requests can expire in transit. The client resets their streams, and
+        // the requests arrive together with these resets. By default, the server closes the connection when more than
+        // 20 streams were reset before it accepted them.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_PER_CONNECTION_MAX as usize))
         .http2_max_header_list_size(HEADER_LIST_SIZE_MAX)
         .layer(InterceptorLayer::new(MembersOnly(members)))

@@ -1,13 +1,14 @@
 //! The identity of a node and the mutual TLS based on it, for gRPC (HTTP/2) and for the bulk port (HTTP/1.1).
 //!
 //! Each side presents a certificate of the cluster's own authority and refuses a peer that does not. A server also
-//! requires that the certificate names a member: the authority may have issued others, such as those of the client
-//! ports. A client requires the name of the intended node, `NODE.DC.meridian`, whatever address it dials: a proxy or an
-//! address translation may be in between. This module does not issue certificates; `meridian init` does.
+//! requires that the certificate names a member: the authority may also have issued certificates for other purposes,
+//! such as for the client ports. A client requires that the server's certificate names the intended node,
+//! `NODE.DC.meridian`. The address that the client dials is not checked, because it may belong to a proxy or be
+//! translated. This module does not issue certificates; `meridian init` does.
 //!
-//! Invariants: aws-lc-rs is the only crypto provider; every server configuration requires client certificates, and that
-//! of the bulk port also checks that they name a member; a private key is never printed, and one that other users can
-//! read is refused.
+//! Invariants: aws-lc-rs is the only crypto provider; every server configuration requires client certificates, and the
+//! configuration of the bulk port also checks that they name a member; a private key is never printed; a key file that
+//! other users can read is refused.
 
 use std::fmt;
 use std::fs;
@@ -31,7 +32,7 @@ use crate::member_verifier::MemberVerifier;
 
 /// The CA certificate in a node's directory. The file holds several certificates while the CA is being replaced.
 pub const CA_FILE: &str = "ca.pem";
-/// The node's certificate, with `NODE.DC.meridian` among its names, for both server and client use.
+/// The node's certificate. Its names include `NODE.DC.meridian`. The node uses it both as a server and as a client.
 pub const CERTIFICATE_FILE: &str = "node.pem";
 /// The node's private key; only its owner may read it.
 pub const KEY_FILE: &str = "node.key";
@@ -64,14 +65,14 @@ pub fn server_name(node: &NodeName, datacenter: &DatacenterName) -> String {
     format!("{node}.{datacenter}.meridian")
 }
 
-/// Makes aws-lc-rs the process's provider; call it first in `main`. Calling it again is harmless.
+/// Makes aws-lc-rs the default crypto provider of the process; call it first in `main`. Calling it again is harmless.
 pub fn install_provider() {
     // Ignore the error, which only means that an earlier call has installed a provider.
     let _ = aws_lc_rs::default_provider().install_default();
 }
 
-/// A node's certificate and key, and the authority that it trusts. Clones share them: after `replace`, new connections
-/// use the new ones, and open connections continue.
+/// A node's certificate and key, and the authority that it trusts. All clones share this state. After `replace`, new
+/// connections use the new certificate, key and authority, and open connections continue.
 #[derive(Clone)]
 pub struct Identity(Arc<RwLock<Arc<Loaded>>>);
 
@@ -96,7 +97,8 @@ impl Identity {
     /// Reads `ca.pem`, `node.pem` and `node.key` of a node's directory.
     ///
     /// # Errors
-    /// `Read` names the file; `KeyExposed` when group or others may read the key; else those of `from_pem`.
+    /// `Read` if a file can't be read. `KeyExposed` if the group or other users may read the key file. Otherwise the
+    /// errors of `from_pem`.
     pub fn load(directory: &Path) -> Result<Self, IdentityError> {
         let read = |file: &str| {
             let path = directory.join(file);
@@ -106,7 +108,7 @@ impl Identity {
         Self::from_pem(&read(CA_FILE)?, &read(CERTIFICATE_FILE)?, &read(KEY_FILE)?)
     }
 
-    /// From PEM texts. Checks that they parse and that the key belongs to the certificate.
+    /// Creates an identity from PEM texts. Checks that they parse and that the key belongs to the certificate.
     ///
     /// # Errors
     /// `Pem`, `Empty`, or rustls's own reason.
@@ -140,7 +142,8 @@ impl Identity {
         });
     }
 
-    /// Checks that one of the trusted CAs has signed the certificate for this name (`server_name`).
+    /// Checks that one of the trusted CAs has signed the node's certificate, and that the certificate is valid for
+    /// `server_name`.
     ///
     /// # Errors
     /// Those of `from_pem`, or rustls's own reason.
@@ -172,8 +175,8 @@ impl Identity {
         self.loaded().key_pem.clone()
     }
 
-    /// For the bulk port: TLS 1.3, HTTP/1.1, and certificates of members only. The caller must limit the duration of
-    /// the handshake to `HANDSHAKE_TIMEOUT`.
+    /// The server configuration of the bulk port. It uses TLS 1.3 and HTTP/1.1, and accepts only certificates of
+    /// members. The caller must limit the duration of the handshake to `HANDSHAKE_TIMEOUT`.
     ///
     /// # Errors
     /// Those of `from_pem`.
@@ -183,8 +186,9 @@ impl Identity {
         Ok(Arc::new(server(BULK_ALPN, verifier, chain(certificate_pem)?, key(key_pem)?)?))
     }
 
-    /// For clients of the bulk port: TLS 1.3, HTTP/1.1. The name (`server_name`) is passed to the connector. One
-    /// configuration serves all connections until the identity is replaced, so that sessions are resumed.
+    /// The client configuration of the bulk port. It uses TLS 1.3 and HTTP/1.1. The caller passes the expected name of
+    /// the server (see `server_name`) to the TLS connector. One configuration serves all connections until the identity
+    /// is replaced, so that sessions are resumed.
     pub fn rustls_client(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.loaded().bulk_client)
     }
@@ -194,7 +198,8 @@ impl Identity {
         Arc::clone(&self.loaded().grpc_client)
     }
 
-    /// For the gRPC port: client certificates are required. `MembersOnly` checks the names in them.
+    /// The server configuration of the gRPC port. It requires client certificates. `MembersOnly` checks the names in
+    /// them.
     pub(crate) fn grpc_server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.loaded().grpc_server)
     }

@@ -1,4 +1,4 @@
-//! The bulk port's TLS over real loopback sockets, and identities on disk.
+//! Tests of the bulk port's TLS over real loopback sockets, and of loading identities from disk.
 
 mod cluster;
 
@@ -16,7 +16,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use cluster::{Authority, NAME, members};
 
-/// One connection: the client sends "ping", the server "pong". Returns what each side received.
+/// Opens one connection, on which the client sends "ping" and the server responds with "pong". Returns what each side
+/// received.
 async fn ping(
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,

@@ -1,4 +1,5 @@
-//! Two nodes over real loopback sockets: which requests are served, which are refused, and that nothing waits for ever.
+//! Tests of the link between two nodes over real loopback sockets. They check which requests are served, which are
+//! refused, and that no call waits forever.
 
 mod cluster;
 
@@ -95,7 +96,7 @@ async fn a_peer_without_tls_is_refused() {
 async fn a_client_of_another_authority_is_refused() {
     let (authority, foreign) = (Authority::new(), Authority::new());
     let served = serve(&authority.node(NAME)).await;
-    // It trusts the server's authority, but its own certificate was issued by another.
+    // The client trusts the server's authority, but its own certificate was issued by another authority.
     let stranger = foreign.node_trusting("n2.dc-a.meridian", &authority.ca_pem());
     assert!(exchange(&client(&served, &stranger, NAME), message(b"append")).await.is_err());
     assert_eq!(served.calls.load(Ordering::Relaxed), 0);
@@ -276,7 +277,7 @@ async fn connections_over_the_limit_are_closed_and_accepted_later() {
     let router = meridian_wire::server(members(), &timings()).add_service(cluster::echo());
     let secured = meridian_wire::secured(meridian_wire::incoming_limited(listener, 2), &identity);
     let task = tokio::spawn(router.serve_with_incoming(secured));
-    // Two silent clients take all connections; each is closed when its handshake does not finish in time.
+    // Two clients that send nothing occupy both connection slots, so the server closes the third connection.
     let strangers = [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
     let mut third = TcpStream::connect(address).await.unwrap();
     let closed = tokio::time::timeout(Duration::from_secs(5), third.read(&mut [0; 1])).await.unwrap();

@@ -187,7 +187,8 @@ fn a_batch_and_a_cursor_round_trip_as_bytes() {
 }
 
 proptest! {
-    /// However a log is cut into batches, the cursor after it is the same, and no other order is accepted.
+    /// The final cursor is the same however a log is split into batches. A batch that does not start at the cursor is
+    /// rejected.
     #[test]
     fn cursors_do_not_depend_on_batch_boundaries(
         cuts in prop::collection::vec(0u64..20, 0..6),

@@ -382,7 +382,7 @@ proptest! {
         }
     }
 
-    /// With a wall clock that does not go back, no restart waits longer than half the skew and a millisecond.
+    /// If the wall clock does not go back, a restart waits at most half of `skew_ms_max` plus one millisecond.
     #[test]
     fn a_restart_waits_at_most_half_the_skew(idle_ms in 0..600u64, stamps in 1..50u64, down_ms in 0..400u64) {
         let mut guard = ClockGuard::new(CONFIG, None);

@@ -1,4 +1,4 @@
-//! The delivery of events against a log, a receiver that fails in every way, and leaders that are replaced.
+//! Tests of `event_delivery`, with a simulated log, a receiver that fails in every possible way, and leader changes.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +62,7 @@ fn failures_are_repeated_with_growing_pauses_for_as_long_as_it_takes() {
     assert_eq!((delivery.progress().accepted, delivery.problem()), (1, None));
 }
 
-/// Waits until the next attempt, and commits what is due.
+/// Advances the time to the next attempt, confirms a commit if one is due, and returns the next effect.
 fn resume(delivery: &mut EventDelivery, now_ms: &mut u64) -> DeliveryEffect {
     *now_ms += PAUSE_MS_MAX;
     match delivery.step(*now_ms, DeliveryEvent::Tick) {

@@ -181,7 +181,8 @@ fn after_a_change_of_history_the_stream_pulls_from_the_committed_cursor() {
     step(&mut stream, 2, applied(0, 3));
     assert_eq!(step(&mut stream, 1 + HELD_RETRY_MS, Event::Tick), [pull(3)]);
 
-    // The source has lost what was pulled ahead and not yet applied here: it refuses a position after the cursor.
+    // The source has lost entries that the stream has received but not applied yet. So it refuses the next pull, which
+    // starts after these entries.
     let mut stream = applying(0, 3);
     let effects = step(&mut stream, 1, Event::Refused { reason: "beyond the head".into() });
     assert_eq!(effects[0], Effect::Retry { after_ms: HELD_RETRY_MS });
@@ -383,8 +384,8 @@ enum Fate {
 }
 
 proptest! {
-    /// Through failures, lost responses, reordered batches and restarts, every entry is applied once and in order, the
-    /// stream reaches the head once nothing fails any more, and the number of calls in flight stays bounded.
+    /// Despite failures, lost responses, reordered batches and restarts, every entry is applied once and in order. The
+    /// stream reaches the head once nothing fails any more, and at most one pull is in flight.
     #[test]
     fn every_entry_is_applied_once_and_in_order(
         fates in prop::collection::vec(

@@ -1,8 +1,8 @@
-//! How far the mirror of one volume is complete, in the source's time.
+//! Tracks the source timestamp up to which the mirror of one volume is complete.
 //!
-//! Reports are ahead of the bytes, so the (committed, closed) pairs of a few of them are kept as checkpoints: when the
-//! local bytes reach a checkpoint's `committed`, the mirror is complete through its `closed`. Each value covers one
-//! volume only.
+//! A report of the source usually arrives before the bytes that it describes. So the (`committed`, `closed`) pairs of
+//! some reports are kept as checkpoints. When the mirror's length reaches a checkpoint's `committed`, the mirror is
+//! complete through that checkpoint's `closed` timestamp. Each `MirrorProgress` covers one volume.
 //!
 //! Invariants: checkpoints increase in both values; dropping a checkpoint only delays the watermark; `complete_through`
 //! decreases only when the mirror set or the file generation has changed, and then to zero (closed-before-watermark).
@@ -14,12 +14,12 @@ use meridian_types::{FileGeneration, Timestamp};
 
 use super::VolumeReport;
 
-/// The most checkpoints kept for one volume; beyond it every second one is dropped.
+/// The maximum number of checkpoints for one volume. When another one is added, every second checkpoint is dropped.
 pub(super) const CHECKPOINTS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct MirrorProgress {
-    /// `None` until a report has named the volume, then whether its mirror set includes this datacenter.
+    /// `None` until a report has named the volume, then the last reported `VolumeReport::mirrored_here`.
     mirrored_here: Option<bool>,
     generation: FileGeneration,
     committed: u64,
@@ -28,7 +28,7 @@ pub(super) struct MirrorProgress {
     /// The `committed` of the last checkpoint that the local bytes have reached.
     settled: u64,
     checkpoints: VecDeque<Checkpoint>,
-    /// Start → end, without overlaps.
+    /// The parked ranges, as a map from start offset to end offset. They do not overlap.
     parked: BTreeMap<u64, u64>,
     /// Set while bytes that had been counted are missing: the watermark stays at this value.
     frozen_at: Option<Timestamp>,
@@ -56,7 +56,8 @@ impl MirrorProgress {
             return;
         }
         if report.sealed {
-            // The length is final. Bytes beyond it are lost with every node that had them (`lost-node-seals`).
+            // The length is final. It can be smaller than an earlier report, if all nodes that had the remaining bytes
+            // were lost (`lost-node-seals`).
             self.committed = report.committed;
             self.checkpoints.retain(|checkpoint| checkpoint.committed <= report.committed);
         } else {
@@ -146,8 +147,9 @@ impl MirrorProgress {
         self.generation
     }
 
-    /// Offsets of another generation are meaningless in this one (mirror-by-generation), so the new file counts from
-    /// zero. To avoid stalling the watermark, a source names a new generation only once its mirrors hold it.
+    /// Switches to `generation` if it is newer. Offsets in the old file are meaningless in the new one
+    /// (mirror-by-generation), so the progress restarts from zero. To avoid stalling the watermark, a source names a
+    /// new generation only once its mirrors hold it.
     fn enter(&mut self, generation: FileGeneration) {
         if generation > self.generation {
             *self = Self { mirrored_here: self.mirrored_here, generation, ..Self::default() };
@@ -173,7 +175,7 @@ impl MirrorProgress {
         self.checkpoints.push_back(checkpoint);
     }
 
-    /// Removes the checkpoints whose bytes are all here.
+    /// Advances `complete_through` over the checkpoints whose bytes are all here, and removes them.
     fn settle(&mut self) {
         let complete = self.complete();
         while let Some(first) = self.checkpoints.front().filter(|first| first.committed <= complete) {
@@ -192,7 +194,7 @@ impl MirrorProgress {
         }
     }
 
-    /// All bytes below it are durable here.
+    /// The offset below which all bytes are durable here.
     fn complete(&self) -> u64 {
         self.parked.first_key_value().map_or(self.have, |(start, _)| self.have.min(*start))
     }

@@ -102,7 +102,7 @@ fn new_volumes_limit_the_watermark_until_they_are_reported() {
     watermark.report(&report(20, &[open(1, 100, 90)]));
     watermark.have(volume(1), GENERATION, 100);
     assert_eq!((watermark.value(), watermark.held_by()), (at(20), WatermarkHold::Registry));
-    // Now it is named, and no byte of it is here.
+    // Now a report names volume 2, but none of its bytes are here yet.
     watermark.report(&report(80, &[open(1, 100, 90), open(2, 50, 80)]));
     assert_eq!((watermark.value(), watermark.held_by()), (at(20), WatermarkHold::Volume(volume(2))));
     watermark.have(volume(2), GENERATION, 50);
@@ -303,7 +303,7 @@ fn a_mirror_far_behind_needs_few_checkpoints_to_catch_up() {
     assert!((2..=CHECKPOINTS_MAX).contains(&moves), "{moves} moves");
 }
 
-/// A step of a source with up to six volumes and of their mirrors here.
+/// One step of the simulation, which has a source with up to six volumes, and the local mirrors of these volumes.
 #[derive(Debug, Clone)]
 enum Act {
     Append { volume: usize, bytes: u64 },

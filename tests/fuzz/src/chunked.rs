@@ -7,7 +7,7 @@ use http::Request;
 use meridian_sigv4::{ALGORITHM, ChunkVerifier, Claim, PayloadHash, Scope, SecretKey, Verifier, sign_policy};
 use meridian_upload_bodies::{ChunkFrames, ChunkedError, Trailers};
 
-/// Used only here, so that no input can contain a valid signature.
+/// This secret key is used nowhere else, so no fuzz input can contain a valid signature.
 const SECRET: &str = "of the fuzz target alone";
 const DAY: &str = "20150830";
 const DATE: &str = "20150830T123600Z";
@@ -58,7 +58,7 @@ fn verifier() -> ChunkVerifier {
     Verifier::new("s3").chunks(&claim, &SecretKey::new(SECRET))
 }
 
-/// The body as a client signs it, in chunks of `size`.
+/// Encodes and signs a body as a client does, in chunks of `size` bytes.
 fn encode(data: &[u8], trailers: &Trailers, size: usize) -> Vec<u8> {
     let mut previous = HEAD_SIGNATURE.to_owned();
     // `sign_policy` can sign any text, because S3 signs form policies and chunks in the same way.

@@ -67,7 +67,7 @@ fn target(policy: &Policy) -> Target<'_> {
     }
 }
 
-/// A valid document with one more statement.
+/// Appends `statement` to the valid policy `document`, and parses the result.
 fn with_statement(document: &str, statement: Value, kind: DocumentKind<'_>) -> Policy {
     let mut document: Value = serde_json::from_str(document).expect("the caller parsed this document");
     let statements = match document["Statement"].take() {

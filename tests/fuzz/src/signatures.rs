@@ -6,13 +6,15 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request};
 use meridian_sigv4::{Claim, Credentials, DATE_HEADER, PAYLOAD_HEADER, PayloadHash, Scope, SecretKey, Verifier, sign};
 
-/// Used only here, so that no input can contain a valid signature.
+/// This secret key is used nowhere else, so no fuzz input can contain a valid signature.
 const SECRET: &str = "of the fuzz target alone";
 const NOW_UNIX_MS: u64 = 1_440_938_160_000; // 20150830T123600Z
-/// Maximum number of headers that can be signed.
+/// Maximum number of headers that are taken from the input. The verifier accepts at most 100 signed headers, and
+/// signing adds a few.
 const HEADERS_MAX: usize = 90;
 
-/// An unsigned request is refused, a signed one is accepted, and one that was changed after signing is refused.
+/// Checks that an unsigned request is refused, that a signed request is accepted, and that a request is refused if it
+/// was changed after signing.
 pub fn check(input: &[u8]) {
     let Some((mut parts, body)) = request(input) else { return };
     let body = PayloadHash::of(body);

@@ -103,7 +103,8 @@ fn the_first_plan_of_a_datacenter_is_left_as_it_is() {
                 let plan = GroupPlan::first(&members(&nodes), partitions);
                 let (settled, copied) = settle(plan.clone(), &nodes);
                 check_settled(&settled, &nodes);
-                // The first plan may be improved if there are more than two racks, or racks of different sizes.
+                // The planner may move replicas of the first plan only if there are more than two racks, or racks of
+                // different sizes.
                 assert!(racks > 2 || count % racks != 0 || copied == 0, "{count} nodes, {racks} racks: {plan:?}");
             }
         }
@@ -196,7 +197,7 @@ fn three_equal_racks_have_a_replica_of_each_partition() {
 /// Nodes that change at the same time.
 type Change = Vec<(u32, GroupStanding)>;
 
-/// Nodes, racks and partitions at the start, and the changes that follow.
+/// The initial numbers of nodes, racks and partitions, and the changes that follow.
 fn histories() -> impl Strategy<Value = (u32, u32, u16, Vec<Change>)> {
     let standing = prop_oneof![3 => Just(Stays), 1 => Just(Leaving), 1 => Just(Lost)];
     let change = prop::collection::vec((1u32..12, standing), 1..4);

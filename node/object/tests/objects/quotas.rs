@@ -1,4 +1,4 @@
-//! Usage and quotas over the real stack.
+//! Tests usage counting and quotas on a complete single-node stack.
 
 use meridian_object::{BucketSettings, NewKey, NewUser, ObjectError, Quota, Stored};
 use meridian_types::{BucketName, PartitionId};
@@ -35,7 +35,7 @@ async fn a_write_above_the_quota_is_refused_until_there_is_room() {
     stack.put(&name, "a", &[1; 500]).await.unwrap();
     stack.objects.delete(&name, delete_item("b")).await.unwrap();
     stack.put(&name, "b", &[1; 500]).await.unwrap();
-    // Above a quota that was lowered, a write may still replace as much as it adds.
+    // The bucket now exceeds its lowered quota. An overwrite that does not increase the usage is still allowed.
     stack.objects.set_bucket_quota(&name, quota(1)).await.unwrap();
     stack.put(&name, "b", &[2; 500]).await.unwrap();
     assert!(matches!(stack.put(&name, "c", &[1]).await, Err(ObjectError::QuotaExceeded(_))));

@@ -1,4 +1,4 @@
-//! Renames without moving bytes.
+//! Tests that objects are renamed without copying their bytes.
 
 use meridian_object::{Condition, ObjectError, RenameOutcome, RenameRequest};
 use meridian_types::BucketName;

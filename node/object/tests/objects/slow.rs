@@ -13,7 +13,7 @@ use tempfile::tempdir;
 use crate::stack::{Settings, Stack, collect, get_request, pattern, put_request};
 
 const DEADLINE: Duration = Duration::from_secs(30);
-/// Memory for three chunks of plain objects: far less than the uploads below need.
+/// Enough transfer memory for three chunks of unencrypted objects. The uploads below need far more.
 const BUDGET: usize = 3 * (CHUNK_SIZE_MAX + (1 << 20));
 const UPLOADS: usize = 12;
 

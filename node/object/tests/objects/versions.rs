@@ -1,4 +1,4 @@
-//! Versions, tags and locks over the real stack.
+//! Tests versions, tags and object locks on a complete single-node stack.
 
 use crate::stack::{PARTITIONS, Stack, collect, delete_item, get_request, key, pattern, put_request};
 use meridian_index::{Condition, ObjectBody, Operation, Original, VersionMode};

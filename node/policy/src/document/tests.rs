@@ -1,4 +1,4 @@
-//! Which documents parse, and which callers a document applies to.
+//! Tests which documents parse, and which callers a document applies to.
 
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ fn parse(document: &Value) -> Result<Policy, PolicyError> {
     Policy::parse(&document.to_string(), DocumentKind::Bucket("photos"))
 }
 
-/// A caller at a bucket of account `c1`.
+/// A caller that accesses a bucket of the account `c1`.
 fn at(caller: Caller<'_>) -> Option<Visitor<'_>> {
     Some(Visitor { caller, owner: "c1" })
 }

@@ -65,20 +65,20 @@ impl RaftHost {
         Ok(true)
     }
 
-    /// The commit index of a group that does not have this node as a member. `None` if this node is a member, or if no
-    /// leader responds.
+    /// Returns the group's commit index if its committed members do not include this node. Returns `None` if this node
+    /// is a member, or if no leader responds.
     async fn committed_without_this_node(&self, group: GroupId, members: &GroupMembers) -> Option<u64> {
         let known = self.committed_members(group, members).await?;
         (!known.members.has(self.config.local.node)).then_some(known.committed)
     }
 
-    /// Whether a group has committed that this node is not a member; `members` are those that it should have. False too
-    /// when its leader does not respond.
+    /// Whether the group has committed a membership without this node. `members` are the group's target members, among
+    /// which the leader is searched for. The result is also false if the leader does not respond.
     pub async fn has_left(&self, group: GroupId, members: &GroupMembers) -> bool {
         self.committed_without_this_node(group, members).await.is_some()
     }
 
-    /// Whether a group has exactly these members. False too when its leader does not respond.
+    /// Whether a group has exactly these members. The result is also false if its leader does not respond.
     pub async fn has_members(&self, group: GroupId, members: &GroupMembers) -> bool {
         self.committed_members(group, members).await.is_some_and(|known| known.members.are(members))
     }
@@ -113,8 +113,9 @@ impl RaftHost {
     }
 }
 
-/// Replaces the state by an empty one, and deletes the log with it. Two rows stay: the vote, because this node must not
-/// vote again in an old term if it returns to the group, and the group's commit index (see `may_vote`). Blocks.
+/// Replaces the state by an empty one, and deletes the log in the same batch. Two rows remain. The vote is kept,
+/// because this node must not vote again in an old term if it returns to the group. The group's commit index is
+/// recorded for `may_vote`. Blocks.
 fn delete_replica(store: &Store, group: GroupId, committed: u64) -> Result<(), StoreError> {
     store.install(group)?.finish(|batch| {
         batch.delete_range(Column::Log, group, b"", LEFT_ROW);

@@ -99,7 +99,7 @@ async fn reopened_store(path: &Path) -> Store {
     timeout(TIMEOUT, reopened).await.expect("the stopped node did not release its store")
 }
 
-/// Where the members are; a missing one has no address.
+/// The channels to the members. A member without an entry is unreachable.
 #[derive(Default)]
 struct Addresses(Mutex<HashMap<NodeId, Channel>>);
 
@@ -126,7 +126,7 @@ fn commands(range: std::ops::Range<u64>) -> Vec<Bytes> {
     range.map(|index| Bytes::from(format!("command {index}"))).collect()
 }
 
-/// A host with one group whose only member it is.
+/// Starts a host with one group. The host is the only member of that group.
 async fn alone(path: &Path) -> (Arc<RaftHost>, Group) {
     let host = RaftHost::new(config(1), open_store(path), Arc::new(Addresses::default()));
     let group = host.start_group(GROUP, Arc::new(Journal), members([1])).await.unwrap();
@@ -339,7 +339,7 @@ impl Cluster {
         self.nodes[&node].group.clone()
     }
 
-    /// The node that serves.
+    /// Waits until a node is the serving leader, and returns its id.
     async fn leader(&self) -> u32 {
         let waits = self.nodes.iter().map(|(node, member)| {
             Box::pin(async {
@@ -350,7 +350,7 @@ impl Cluster {
         futures::future::select_all(waits).await.0
     }
 
-    /// Proposes a command at the leader until it is applied. Only for commands that may be applied twice.
+    /// Proposes a command at the leader, and retries until it is applied. A retry may apply the command twice.
     async fn propose(&self, command: Bytes) -> u64 {
         loop {
             if let Ok(count) = propose(&self.group(self.leader().await), command.clone()).await {
@@ -412,7 +412,7 @@ async fn three_members_elect_replicate_and_survive_the_loss_of_their_leader() {
     cluster.stop().await;
 }
 
-/// The last entry that has left the log.
+/// The index of the last entry that was purged from the log.
 fn purged(store: &Store) -> u64 {
     let row = store.get(Column::Log, GROUP, PURGED_ROW).unwrap();
     row.map_or(0, |row| decode_purged(&row).unwrap().index)
@@ -438,7 +438,7 @@ async fn a_follower_behind_the_log_gets_a_snapshot() {
     let seen = *cluster.group(lagging).applied().borrow();
     cluster.stop_node(lagging).await;
     for index in 0..600u32 {
-        // Some of it large, so that the snapshot takes several pieces.
+        // Some commands are large, so that the snapshot is sent in several parts.
         let length = if index % 50 == 0 { 300_000 } else { 100 };
         cluster.propose(Bytes::from(vec![index as u8; length])).await;
     }

@@ -82,8 +82,8 @@ fn a_copy_goes_on_where_it_ended_and_never_from_another_checkpoint() {
     let (view, copies) = (from.view(GROUP), Copies::default());
     let first = after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::new(), 9000)));
     assert!(!first.is_empty());
-    // The sender does not know how much has arrived. The reply to an empty part names the position, and so does the
-    // reply to rows for a wrong position.
+    // The sender does not know how much has arrived. The receiver reports its position in reply to an empty part, and
+    // also in reply to a part that begins at the wrong key.
     let question = StatePart { checkpoint: 1, crc32c: checksum(&[]), ..StatePart::default() };
     assert_eq!(after(copies.take(&to, GROUP, &question)), first);
     assert_eq!(after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::from_static(&[9]), 9000))), first);

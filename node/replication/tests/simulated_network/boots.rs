@@ -1,9 +1,10 @@
-//! Calls between datacenters over a simulated network that cuts, delays and repairs links, in virtual time. The test
-//! uses the production service, the production channel with its TLS, deadlines and keep-alives, and the real boot
+//! Tests calls between datacenters over a simulated network that cuts, delays and repairs links, in virtual time. The
+//! test uses the production service, the production channel with its TLS, deadlines and keep-alives, and the real boot
 //! requests.
 //!
-//! Only the network causes failures. Checked invariants: a call to a silent peer ends at its deadline; a boot ends at
-//! its time limit; after a repair the same channel works again; silence changes no state.
+//! Only the network causes failures. Checked invariants: a call to a silent peer ends at its deadline; the queries that
+//! a booting node sends to its peers end at their time limit; after a repair the same channel works again; a peer that
+//! does not respond causes no change of state.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::network::{
     node_name, timings,
 };
 
-/// The longest wait of a boot, plus what the machine may add to virtual time.
+/// The longest time that a booting node waits for its peers, plus a margin for delays of the test machine.
 const BOOT_BOUND: Duration = Duration::from_millis(3_300);
 
 fn clock(directory: &Path, name: &str, ahead_ms: u64) -> Arc<HybridClock> {
@@ -32,7 +33,8 @@ fn clock(directory: &Path, name: &str, ahead_ms: u64) -> Arc<HybridClock> {
     HybridClock::open(&directory.join(name), wall, ClockConfig { skew_ms_max: 500 }).unwrap()
 }
 
-/// A network on which dc-b and dc-c serve; each remembers a boot of every caller.
+/// Builds a network on which dc-b and dc-c serve requests. Each remembers an earlier boot of dc-a: dc-b with boot
+/// counter 4, and dc-c with boot counter 5.
 fn network(identities: &[Identity], directory: &Path) -> turmoil::Sim<'static> {
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(180))
@@ -93,7 +95,7 @@ fn boot_requests_reach_available_peers_within_their_time_limit() {
         assert!(took <= BOOT_BOUND && reports.clocks == 1, "cut: {reports:?} after {took:?}");
         turmoil::repair("dc-a", "dc-b");
 
-        // Held: the peer accepts and then sends nothing.
+        // The links now hold back all messages, so the peers seem connected but never respond.
         turmoil::hold("dc-a", "dc-b");
         turmoil::hold("dc-a", "dc-c");
         let (reports, took) = reports_of(&identity, &right).await;

@@ -1,9 +1,10 @@
 //! Three datacenters write the same keys while links are cut, silent, slow and flapping. The production replication
 //! code carries log entries by gRPC and bytes by HTTP/1.1, until all datacenters are equal.
 //!
-//! Checked here: each datacenter acknowledges every write at once, whatever the links do (C8); after the heal every
-//! datacenter shows the greatest acknowledged stamp of each key (C2, C3), stores its bytes itself (C6), and lists the
-//! same conflicts. The same seed gives the same run: plan, responses, winners.
+//! Checked here: each datacenter acknowledges every write at once, whatever the links do (C8); after the links are
+//! repaired, every datacenter shows for each key the acknowledged write with the greatest stamp (C2, C3), has a local
+//! copy of its bytes (C6), and lists the same conflicts. docs/rules.md defines these checks. The same seed gives the
+//! same plan, the same responses and the same winning writes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,17 +28,17 @@ use crate::plan::{Act, Fault, KEYS, Operation, Plan, content};
 
 /// Virtual time advances in steps of this length.
 const TICK: Duration = Duration::from_millis(2);
-/// The minimum real time that each step gives the disks. Their threads do not use virtual time, and must not look slow
-/// in it.
+/// The real time that the simulation sleeps after each step. The disk threads run in real time. Without this sleep,
+/// virtual time would run ahead of them, and the disks would seem slow.
 const DISKS: Duration = Duration::from_micros(120);
-/// The same minimum while a write waits for the disks, and after it has waited for `STALLED`. These are longer, so that
-/// a busy test machine does not look like a slow disk.
+/// `DISKS_WRITING` replaces `DISKS` while a write is in progress, and `DISKS_STALLED` once that write has taken more
+/// than `STALLED`. These sleeps are longer, so that a busy test machine does not look like a slow disk.
 const DISKS_WRITING: Duration = Duration::from_micros(500);
 const DISKS_STALLED: Duration = Duration::from_millis(5);
 const STALLED: Duration = Duration::from_millis(50);
 /// How long a datacenter may take for a local write.
 const WRITE_MAX: Duration = Duration::from_secs(2);
-/// The longest time after the heal until all datacenters have everything.
+/// How long replication may take to complete after the last link is repaired.
 const HEALED_MAX: Duration = Duration::from_secs(20);
 /// The longest virtual time of a run.
 const RUN_MAX: Duration = Duration::from_secs(120);
@@ -46,31 +47,33 @@ const FLAP: Duration = Duration::from_millis(300);
 /// The result of a run.
 #[derive(Debug, Default)]
 struct Trace {
-    /// The ETag of each acknowledged write by the number of its operation; none for a delete.
+    /// The ETag of each acknowledged write, by operation number. A delete has `None`.
     replies: BTreeMap<u64, Option<String>>,
     /// What each datacenter lists: key, ETag.
     listed: Vec<Vec<(String, String)>>,
-    /// What each datacenter shows as lost: key, ETag of the loser.
+    /// The conflicts that each datacenter lists: the key, and the ETag of the write that lost.
     conflicts: Vec<Vec<(String, Option<String>)>>,
 }
 
-/// The greatest acknowledged stamp of a key, and the number of its operation when it was a put.
+/// The greatest acknowledged stamp of a key, with the operation number and the object size if that write was a put.
 type Winner = (Stamp, Option<(u64, usize)>);
 
-/// The state shared by the hosts and the loop.
+/// The state shared by the simulated hosts and the loop that advances the simulation.
 #[derive(Default)]
 struct Shared {
     trace: Mutex<Trace>,
     /// The winning write of each key.
     winners: Mutex<BTreeMap<&'static str, Winner>>,
-    /// When the current write in each datacenter began, in milliseconds of the plan; 0 for none.
+    /// When the current write in each datacenter began, in milliseconds since the start of the plan. 0 means that no
+    /// write is in progress.
     writing_since: [AtomicU64; NAMES.len()],
     ready: AtomicUsize,
     /// When the plan begins, in virtual milliseconds; 0 before it does.
     begins_ms: AtomicU64,
     settled: AtomicUsize,
     noted: AtomicUsize,
-    /// Not zero once all links are cut permanently: from then on only local bytes can be read.
+    /// Set to 1 when all links are cut permanently. From then on a datacenter can read only the bytes that it stores
+    /// itself.
     alone: AtomicUsize,
     ended: AtomicUsize,
     /// How often a link was shown as down while it was silent.
@@ -156,7 +159,8 @@ impl Shared {
             let took = || self.plan_time() - healed;
             match datacenter.replication.wait(&request).await {
                 Ok(report) => assert!(report.met, "{}: {:?}", NAMES[index], report.failures),
-                // A request may have been sent over a connection that died in a fault, which was not detected yet.
+                // A request may have been sent over a connection that a fault has broken, before the sender detected
+                // this.
                 Err(error) => {
                     assert!(took() < HEALED_MAX, "{}: {error}", NAMES[index]);
                     continue;
@@ -207,13 +211,14 @@ impl Shared {
         self.trace.lock().conflicts[index] = losers.collect();
     }
 
-    /// Checks this datacenter's status screen while one of its links is silent.
+    /// Reads this datacenter's replication status shortly before the end of each fault that cuts a link. Counts how
+    /// often the status shows an incoming link as down or relayed.
     async fn watch(&self, index: usize, datacenter: &Datacenter, plan: &Plan) {
         for strike in plan.strikes.iter().filter(|strike| strike.fault.silences()) {
             let soon = strike.to.saturating_sub(Duration::from_millis(100));
             tokio::time::sleep(soon.saturating_sub(self.plan_time())).await;
             let status = datacenter.replication.status().await;
-            // The third datacenter relays, unless it is cut off too.
+            // A cut link is shown as `Relayed` if the third datacenter forwards its changes, and as `Down` otherwise.
             let is_silent = |state| matches!(state, LagState::Down | LagState::Relayed);
             let down = status.links.iter().any(|link| link.to == NAMES[index] && is_silent(link.state));
             self.seen_down.fetch_add(u64::from(down), Ordering::Relaxed);
@@ -255,7 +260,7 @@ impl Shared {
 const LATENCY_MIN: Duration = Duration::from_millis(2);
 const LATENCY_MAX: Duration = Duration::from_millis(30);
 
-/// Applies `fault` to its link, or repairs the link.
+/// Applies `fault` to its link if `strikes` is true. Otherwise repairs the link.
 fn shape(sim: &turmoil::Sim<'_>, fault: Fault, strikes: bool) {
     let pair = |a: usize, b: usize| (NAMES[a], NAMES[b]);
     let cut = |(a, b)| if strikes { sim.partition(a, b) } else { sim.repair(a, b) };
@@ -375,7 +380,7 @@ fn equal_seeds_give_equal_runs() {
     assert_eq!(Plan::of(3), Plan::of(3));
     assert_ne!(Plan::of(3), Plan::of(4));
     // The conflicts are not compared. Which writes were concurrent depends on the millisecond in which a message
-    // arrived, and so on the real disks too.
+    // arrived, and that depends on the timing of the real disks.
     let (one, other) = (check(3), check(3));
     assert_eq!((one.replies, one.listed), (other.replies, other.listed));
 }

@@ -129,7 +129,7 @@ pub fn dialer() -> Dialer {
     Dialer::by(|address| async move { Ok(Box::new(TcpStream::connect(address).await?) as BoxedPipe) })
 }
 
-/// The driver's configuration of a datacenter; the limits are the shipped ones.
+/// The replication configuration of a datacenter, with the default limits.
 pub fn config(index: usize) -> ReplicationConfig {
     let peer = |index: usize| PeerDatacenter {
         id: datacenter(index),

@@ -1,15 +1,15 @@
 //! Derives the plan of a test run from a seed. The plan lists the writes of each datacenter and the faults of the
 //! links, with their times.
 //!
-//! Invariants: each fault occurs once per run, with its link and length chosen at random; two writes of one key are far
-//! enough apart that the duration of a sync can't change their order.
+//! Invariants: each kind of fault occurs once per run, with its link and length chosen at random; two writes of one key
+//! are far enough apart that the duration of a disk sync can't change their order.
 
 use std::time::Duration;
 
 use crate::network::NAMES;
 
 pub const KEYS: [&str; 5] = ["a", "b/1", "b/2", "c", "d"];
-/// The time between two operations of any datacenter.
+/// The time between two consecutive operations of the plan, regardless of their datacenters.
 const PAUSE_MS: u64 = 260;
 pub const OPERATIONS: u64 = 130;
 /// The length of a time slot. Each fault gets its own slot, so that faults do not overlap.
@@ -33,7 +33,7 @@ pub struct Operation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Fault {
-    /// Nothing passes; messages in transit are lost, and connections with them.
+    /// No message passes in either direction. Messages in transit are lost, and the connections break.
     Cut(usize, usize),
     /// Nothing passes in one direction.
     CutOneWay(usize, usize),
@@ -52,7 +52,7 @@ impl Fault {
         matches!(self, Self::Flapping(..))
     }
 
-    /// Whether the link is silent long enough for both lanes to detect it.
+    /// Whether the link is silent long enough for both the metadata lane and the blob lane to detect it.
     pub fn silences(self) -> bool {
         matches!(self, Self::Cut(..) | Self::CutOneWay(..) | Self::Isolated(_))
     }
@@ -119,7 +119,7 @@ impl Plan {
         Self { operations: operations.collect(), strikes }
     }
 
-    /// The time after the last operation and the last fault.
+    /// The time at which the last operation has started and the last fault has ended.
     pub fn length(&self) -> Duration {
         let operations = self.operations.iter().map(|operation| operation.at);
         operations.chain(self.strikes.iter().map(|strike| strike.to)).max().unwrap_or_default()

@@ -4,7 +4,7 @@
 //! /3,01637037d6   /3,01637037d6_2   /3,01637037d6.jpg   /3/01637037d6   /3/01637037d6.jpg   /3/01637037d6/name.jpg
 //! ```
 //!
-//! Invariants: a path that has none of these forms does not name a blob; a name is text without slashes.
+//! Invariants: a path that has none of these forms does not name a blob; a file name contains no slashes.
 
 use std::borrow::Cow;
 
@@ -15,8 +15,8 @@ use meridian_types::Fid;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NamedBlob {
     pub(super) address: BlobAddress,
-    /// The extension after the fid's last dot, or the whole last segment. It determines only the media type and the
-    /// file name.
+    /// The file name that follows the fid (`name.jpg`), or the extension of the fid with its dot (`.jpg`). It does not
+    /// select the blob. It determines only the media type and the file name.
     pub(super) name: Option<String>,
 }
 
@@ -59,7 +59,7 @@ impl NamedBlob {
     }
 }
 
-/// `None` if the decoded text is not UTF-8.
+/// Decodes percent-encoded text. Returns `None` if an escape is malformed or the result is not UTF-8.
 pub(crate) fn percent_decoded(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,7 +1,8 @@
 //! Assignment of fids, lookup of volumes, and creation of volumes in advance.
 //!
-//! Invariants: a node assigns fids (blob ids) only in volumes of which it is the primary; a requested replica code or
-//! location that is not available is refused with the reason, never ignored.
+//! Invariants: a node assigns fids (blob ids) only in volumes of which it is the primary; if the requested replica code
+//! or location is not available, the request is refused with the reason. It is never served with another code or
+//! location.
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -46,7 +47,7 @@ impl Arguments {
         Ok(Self(pairs))
     }
 
-    /// The last value of an argument, unless it is empty.
+    /// The last value of an argument. An empty value counts as missing.
     fn text(&self, name: &str) -> Option<&str> {
         let found = self.0.iter().rev().find(|(found, _)| found == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())

@@ -1,10 +1,10 @@
-//! Which requests may assign, write and delete blobs.
+//! Decides which requests may assign fids, and which may write and delete blobs.
 //!
 //! ```text
-//! rest.blob_auth = "token"   /dir/assign, /vol/grow: SigV4 (service `meridian`) of a key with the admin policy
-//!                            writes and deletes: such a signature, or the token of the assignment, as
+//! rest.blob_auth = "token"   /dir/assign, /vol/grow: need SigV4 (service `meridian`) by an administrator
+//!                            writes and deletes: need such a signature, or the token from /dir/assign, sent as
 //!                            `Authorization: Bearer TOKEN` or ?jwt=TOKEN
-//! rest.blob_auth = "open"    every client that reaches the port; the fid must still have been assigned
+//! rest.blob_auth = "open"    every client that reaches the port is allowed; the fid must still have been assigned
 //! ```
 //!
 //! Invariants: an error response does not reveal whether the blob exists; if the signature covers a hash of the body,
@@ -27,7 +27,7 @@ pub enum BlobAuth {
     Open,
 }
 
-/// Constraints on a request that may write.
+/// The result of a successful authorization: the conditions that the request body must still meet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Authority {
     /// The SHA-256 hash that the body must have.
@@ -84,7 +84,7 @@ impl BlobState {
         }
     }
 
-    /// Checks that a request is signed by a key with the admin policy.
+    /// Checks that a request is signed by an access key with the admin policy.
     pub(crate) async fn signed(&self, parts: &Parts) -> Result<Authority, NotAllowed> {
         let (authority, access_key) = self.verified(parts).await.map_err(|error| {
             tracing::info!(%error, path = parts.uri.path(), "a call of the blob API is refused");

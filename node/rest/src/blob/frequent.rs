@@ -18,7 +18,7 @@ pub(crate) enum FrequentCall {
 }
 
 impl FrequentCall {
-    /// `None` for every other request.
+    /// Classifies a request. Returns `None` if it must go through the router.
     pub(crate) fn of(method: &Method, path: &str) -> Option<Self> {
         // A path of one segment that begins with a digit must be a fid, because no other route has this form.
         let segment = path.strip_prefix('/').unwrap_or_default();

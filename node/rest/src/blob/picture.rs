@@ -22,7 +22,7 @@ const SOURCE_PIXELS_MAX: u64 = 24_000_000;
 const SIDE_MAX: u32 = 8192;
 /// Maximum memory that a decoder may allocate, in bytes.
 const DECODE_BYTES_MAX: u64 = 256 << 20;
-/// Pictures that a node scales at the same time.
+/// Maximum number of pictures that a node scales at the same time.
 const SCALED_AT_ONCE_MAX: usize = 2;
 /// How long a request waits until it may scale its picture.
 const TURN_WAIT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ const JPEG_QUALITY: u8 = 85;
 /// The size that a request specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// In pixels; 0 if it follows from the other dimension.
+    /// Width and height are in pixels. A value of 0 is computed from the other value, keeping the aspect ratio.
     width: u32,
     height: u32,
     mode: Mode,
@@ -39,9 +39,9 @@ pub(super) struct Wanted {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// The whole picture, within the given width and height.
+    /// The whole picture is scaled to fit within the given width and height.
     Fit,
-    /// Exactly the given width and height; the longer side is cropped.
+    /// The picture is scaled to cover the given width and height, and the excess is cropped.
     Fill,
 }
 
@@ -58,7 +58,7 @@ pub(super) enum PictureError {
 }
 
 impl Wanted {
-    /// `None` if the request is for the original picture.
+    /// Parses the size in the query string. Returns `None` if the request is for the original picture.
     pub(super) fn of(uri: &Uri) -> Result<Option<Self>, PictureError> {
         let side = |name: &str| match argument(uri, name) {
             None => Ok(0),
@@ -131,7 +131,7 @@ impl Pictures {
     }
 }
 
-/// `None` if the picture stays unchanged.
+/// Returns the scaled picture and its media type. The picture is `None` if it needs no scaling.
 fn scale(bytes: &[u8], wanted: Wanted) -> Result<(Option<Bytes>, &'static str), PictureError> {
     let unreadable = |error: &dyn std::fmt::Display| PictureError::Unreadable(error.to_string());
     let mut reader = ImageReader::new(Cursor::new(bytes)).with_guessed_format().map_err(|error| unreadable(&error))?;

@@ -58,7 +58,7 @@ fn status_of(error: &PictureError) -> StatusCode {
     }
 }
 
-/// Responds with a scaled picture. It supports no ranges, and has its own entity tag.
+/// Responds with a scaled picture. Range headers are ignored, and the ETag differs from that of the original picture.
 async fn scaled(
     state: &BlobState,
     opened: OpenBlob,
@@ -85,7 +85,7 @@ async fn scaled(
     Ok(response)
 }
 
-/// All bytes of a blob, at most `BLOB_SIZE_MAX`.
+/// Reads a whole blob into memory. A blob has at most `BLOB_SIZE_MAX` bytes.
 async fn whole(opened: OpenBlob) -> Result<Bytes, ScaleError> {
     let size = opened.info.size;
     match opened.body(0..size).await? {

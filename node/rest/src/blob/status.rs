@@ -13,7 +13,8 @@ use serde_json::{Map, Value, json};
 use super::BlobState;
 use super::responses::{json_response, refuse};
 
-/// Nodes have no volume slots, but clients read the fields `Max` and `Free`, so a constant is reported.
+/// The value of the field `Max`, from which `Free` is computed. A node has no fixed maximum number of volumes, but
+/// clients read these fields, so a large constant is reported.
 const VOLUMES_MAX: usize = 1 << 24;
 
 fn version() -> String {
@@ -93,8 +94,8 @@ pub(crate) async fn volumes(State(state): State<BlobState>, request: Request) ->
 }
 
 pub(crate) async fn cluster(State(state): State<BlobState>, request: Request) -> Response {
-    // Every node assigns fids, so the node that receives the request reports itself as the leader that such clients
-    // look for.
+    // Clients of other fid-based blob stores look for a leader that assigns fids. In Meridian every node assigns fids,
+    // so each node reports itself as the leader.
     let (own, nodes) = (state.objects.node_id(), state.objects.blob_nodes());
     let leader = nodes.iter().find(|node| node.id == own).map(|node| node.rest.clone());
     let peers: Vec<&String> = nodes.iter().filter(|node| node.id != own).map(|node| &node.rest).collect();

@@ -1,6 +1,6 @@
 //! The body of a write: raw bytes, or the first file of a multipart form.
 //!
-//! Invariants: a form is streamed, never buffered whole; a truncated form is an error of the body.
+//! Invariants: a form is streamed, never buffered whole; if a form is truncated, the body stream ends with an error.
 
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -22,7 +22,7 @@ pub(crate) struct Upload {
     pub(crate) length: Option<u64>,
     pub(crate) size_max: Option<u64>,
     pub(crate) content_md5: Option<[u8; 16]>,
-    /// The body is a form: the signature covers the form, not the file.
+    /// Whether the request body is a form. If so, a signed payload hash covers the whole form, not only the file.
     pub(crate) is_form: bool,
 }
 
@@ -36,7 +36,7 @@ fn refused(status: StatusCode, reason: impl Into<String>) -> Refused {
 }
 
 impl Upload {
-    /// `url_name` is the file name in the URL; `size_max` is in bytes.
+    /// Extracts the upload from a request. `url_name` is the file name in the URL; `size_max` is in bytes.
     pub(crate) async fn take(
         parts: &Parts,
         body: Body,

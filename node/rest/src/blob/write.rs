@@ -88,7 +88,7 @@ pub(super) fn no_such_path(uri: &Uri) -> Response {
     refuse(uri, StatusCode::NOT_FOUND, "there is no such path")
 }
 
-/// The parameter `ts`: seconds since the Unix epoch.
+/// Parses the parameter `ts`, the modification time in seconds since the Unix epoch. Returns milliseconds.
 fn modified(uri: &Uri) -> Result<Option<u64>, String> {
     let Some(text) = argument(uri, "ts") else { return Ok(None) };
     let seconds = text.parse::<u64>().ok().and_then(|seconds| seconds.checked_mul(1000));
@@ -103,7 +103,8 @@ pub(crate) fn ttl(uri: &Uri) -> Result<Option<u64>, String> {
     argument(uri, "ttl").filter(|text| !text.is_empty()).map(|text| ttl_ms(&text)).transpose()
 }
 
-/// Parses a `ttl`: a number and `s`, `m`, `h`, `d`, `w`, `M` or `y`; minutes if there is no letter.
+/// Parses a `ttl`: a number followed by one of the units `s`, `m`, `h`, `d`, `w`, `M` or `y`. The default unit is
+/// minutes. Returns milliseconds.
 pub(super) fn ttl_ms(text: &str) -> Result<u64, String> {
     const MINUTE_MS: u64 = 60_000;
     const DAY_MS: u64 = 24 * 60 * MINUTE_MS;

@@ -89,7 +89,7 @@ pub(super) async fn list(objects: &Objects, directory: &Directory, uri: &Uri) ->
             is_there = true;
             let name = object.key.as_str()[directory.prefix.len()..].to_owned();
             if !name.is_empty() {
-                // An empty name would be the directory's marker object.
+                // The directory's own marker object has an empty name, and is not listed.
                 found.push((name, file_entry(directory, *object)));
             }
         }

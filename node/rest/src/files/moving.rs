@@ -1,9 +1,9 @@
 //! Copying, moving and deleting files and whole directories.
 //!
-//! A directory is moved file by file. A file is renamed without moving bytes if the store can do that (ADR 0226);
-//! otherwise it is copied, then deleted if it is still the version that was copied.
-//! During the move, readers find some files in the old directory and some in the new one. After an error the files that
-//! were moved stay moved, and the client can repeat the request.
+//! A directory is moved file by file. A file is renamed without copying its bytes if the store can do that (ADR 0226).
+//! Otherwise the file is copied, and the source is then deleted unless it has changed since the copy. During the move,
+//! readers find some files in the old directory and some in the new one. After an error the files that were moved stay
+//! moved, and the client can repeat the request.
 //!
 //! Invariants: a move does not delete a file that was changed after the copy; the size of a page and the number of
 //! concurrent copies are limited.
@@ -23,7 +23,7 @@ use super::path::{Directory, FileName, FilePath};
 use super::responses::{invalid, refused};
 use crate::blob::{argument, json_response};
 
-/// Files of one directory that are copied at the same time.
+/// Maximum number of files of one directory that are copied at the same time.
 const COPIES_IN_FLIGHT_MAX: usize = 8;
 
 pub(super) async fn transfer(

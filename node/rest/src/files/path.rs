@@ -29,7 +29,7 @@ pub(super) enum FilePath {
 }
 
 impl FilePath {
-    /// Parses a percent-encoded path of a request or an argument.
+    /// Parses the percent-encoded path of a request.
     ///
     /// # Errors
     /// A description of what is wrong with the path.

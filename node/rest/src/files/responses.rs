@@ -41,7 +41,7 @@ fn status_of(error: &ObjectError) -> StatusCode {
     }
 }
 
-/// An error of this gateway; `code` determines its status.
+/// Builds an error that this gateway raises itself. `status_of` maps `code` to the HTTP status.
 pub(super) fn refused(code: &'static str, message: impl Into<String>) -> ObjectError {
     ObjectError::Refused { code, message: message.into() }
 }

@@ -16,8 +16,8 @@ use super::responses::refuse_object;
 
 const TOKEN_HEADER: &str = "x-meridian-token";
 
-/// Carries out an authenticated request in its session. `request` gets an `Objects` handle that records its reads and
-/// writes.
+/// Carries out an authenticated request in its session. The closure `request` receives an `Objects` handle that records
+/// the request's reads and writes for the token.
 pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>>(
     objects: &Objects,
     method: &Method,
@@ -44,7 +44,8 @@ pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>
         outcome => outcome,
     };
     let mut response = outcome.unwrap_or_else(|error| refuse_object(uri, &error));
-    // Send no token with a 403, because the token would reveal which data was read for the decision.
+    // A 403 response carries no token. The token would reveal information about the data that was read before the
+    // request was refused.
     if let Some(token) = trace.token_text().filter(|_| response.status() != StatusCode::FORBIDDEN) {
         let token = HeaderValue::from_str(&token).expect("a token is hex digits");
         response.headers_mut().insert(TOKEN_HEADER, token);

@@ -122,7 +122,7 @@ async fn make_directory(
 }
 
 /// Appends the new bytes to the current content. The whole file is written again as a new version, because versions
-/// can't share chunks (reclaim-after-all-members).
+/// can't share chunks: the chunks of a replaced version are eventually deleted (reclaim-after-all-members).
 async fn appended(
     objects: &Objects,
     file: FileName,
@@ -157,7 +157,8 @@ async fn appended(
     })
 }
 
-/// The body, and the check of its hash that runs at its end.
+/// Wraps the body so that it is hashed while it is read. Also returns a check that runs after the last byte, and
+/// compares the result with the signed hash. Without a signed hash there is no check.
 fn checked_body(body: ByteStream, authority: Authority) -> (ByteStream, Option<BodyFinish>) {
     let Some(signed) = authority.sha256 else { return (body, None) };
     let hasher = Arc::new(Mutex::new(Some(PayloadHasher::new())));

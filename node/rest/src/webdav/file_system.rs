@@ -1,4 +1,5 @@
-//! The files of a user for `dav-server`. The first segment of a path is the bucket.
+//! Presents the buckets of one user as a file system to the `dav-server` library. The first segment of a path is the
+//! bucket.
 
 use std::fmt;
 use std::io::SeekFrom;
@@ -23,7 +24,7 @@ use meridian_types::limits::PART_NUMBER_MAX;
 use super::properties::Properties;
 
 const PART_SIZE: u64 = 8 << 20;
-/// The smallest memory that is reserved for a file whose size is known.
+/// The minimum amount of memory that is reserved for a file whose size is known.
 const PART_SIZE_MIN: u64 = 64 << 10;
 /// In a mount, files that WebDAV clients write appear as owned by root.
 const OWNER: Owner = Owner { uid: 0, gid: 0, umask: 0o022 };
@@ -92,7 +93,7 @@ impl DavFiles {
         Ok(())
     }
 
-    /// The kind of the source, if this path is the destination that is kept.
+    /// If `path` is the destination of a MOVE or a COPY and must not be deleted, returns the file kind of the source.
     fn kept(&self, path: &DavPath) -> Option<FileKind> {
         self.kept.as_ref().filter(|(kept, _)| kept.as_rel_ospath() == path.as_rel_ospath()).map(|(_, kind)| *kind)
     }
@@ -118,7 +119,8 @@ impl DavFiles {
         Properties(tree.reserved("properties"))
     }
 
-    /// Whether the user may write a file. In S3, beginning an upload checks this without changing the file.
+    /// Whether the user may write a file. The check begins a multipart upload and aborts it, which does not change the
+    /// file.
     pub async fn may_write(&self, path: &DavPath) -> bool {
         let Ok((tree, path)) = self.file(path) else { return false };
         let Ok(key) = tree.key(&path) else { return false };
@@ -187,7 +189,7 @@ impl DavFiles {
 }
 
 /// The size of an upload part, which is also the memory that a file reserves at once. It is kept small, because all
-/// clients share the buffer and a slow client holds its share for long.
+/// clients share the write buffer, and a slow client holds its share for a long time.
 fn part_size(options: &OpenOptions) -> u64 {
     match options.size.filter(|_| options.truncate) {
         Some(size) if size <= PART_SIZE => size.max(PART_SIZE_MIN),

@@ -1,7 +1,7 @@
 //! WebDAV locks, in the memory of this node.
 //!
-//! The library checks locks but never expires them, so the file of a failed client would stay locked. Here each lock
-//! expires, and only users who may write a file can lock it.
+//! The library checks locks but never expires them, so a file would stay locked after its client has failed. Here each
+//! lock expires, and only users who may write a file can lock it.
 //!
 //! Invariants: a lock expires at most `TIME_MAX` after it was acquired or refreshed; there are at most `LOCKS_MAX`
 //! locks.
@@ -58,7 +58,8 @@ impl SharedLocks {
         &self.locks
     }
 
-    /// Releases a lock. If the token does not belong to this path, the lock keeps its time of expiry.
+    /// Releases a lock. If the token does not belong to this path, the call fails, and the lock still expires at its
+    /// usual time.
     fn unlock(&self, path: &DavPath, token: &str) -> LsFuture<'_, Result<(), ()>> {
         let (unlocking, token) = (self.locks.unlock(path, token), token.to_owned());
         async move {

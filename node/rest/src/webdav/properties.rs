@@ -2,13 +2,14 @@
 //! 4918 §4.1).
 //!
 //! Properties may be larger than the metadata of an object, so the properties of a file are stored in a separate
-//! object. That object is below the reserved prefix and has the name of the file. Properties follow copies and renames.
+//! object. Its key is `.meridian/properties/PATH.properties`, in the same bucket. When a file is copied or renamed
+//! through WebDAV, its properties are copied or renamed too.
 
 use dav_server::fs::DavProp;
 use meridian_files::{FileAttributes, FileError, FileKind, FileTree};
 use serde::{Deserialize, Serialize};
 
-/// The longest document of one file, in bytes.
+/// The maximum size of the stored properties of one file, in bytes.
 const SIZE_MAX: usize = 64 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +56,7 @@ impl Properties {
         Ok(self.read(path).await?.into_iter().map(shown).collect())
     }
 
-    /// Sets (true) and removes (false) properties, all together.
+    /// Applies all changes in one write. A change with `true` sets its property, and a change with `false` removes it.
     pub async fn change(&self, path: &str, changes: &[(bool, DavProp)]) -> Result<(), FileError> {
         let mut properties = self.read(path).await?;
         for (is_set, changed) in changes {
@@ -82,14 +83,14 @@ impl Properties {
         self.remove(to).await?;
         ignoring_missing(self.0.rename(&document(from), &document(to), false).await)?;
         match self.0.rename(from, to, false).await {
-            // Ignore a destination that is in the way. It holds leftover properties of files that S3 clients have
-            // deleted.
+            // Ignore the error if the destination already exists. It holds leftover properties of files that S3 clients
+            // have deleted.
             Err(FileError::NotEmpty | FileError::Exists) => Ok(()),
             renamed => ignoring_missing(renamed),
         }
     }
 
-    /// Copies only the properties of the file or directory itself.
+    /// Copies the properties of a file or directory. The properties of the files within a directory are not copied.
     pub async fn copy(&self, from: &str, to: &str) -> Result<(), FileError> {
         ignoring_missing(self.0.copy(&document(from), &document(to)).await)
     }

@@ -27,7 +27,8 @@ pub(super) struct InMemory {
     pub peer: Peer,
 }
 
-/// The clock of the node, which the signatures are verified with.
+/// The clock of this node. Requests are signed with it, because the S3 gateway verifies signatures against the same
+/// clock.
 pub(super) struct GatewayClock(pub Objects);
 
 impl Clock for GatewayClock {

@@ -1,7 +1,7 @@
-//! Authorises a request. `authentication` has verified its signature.
+//! Authorises a request. The module `authentication` has already verified its signature.
 //!
-//! Invariants: a request's XML document is read only after the signature is verified, or when anonymous clients may
-//! send it.
+//! Invariants: the XML body of a signed request is read only after the signature is verified. The XML body of an
+//! anonymous request is read only if the request may be allowed.
 
 use futures::FutureExt;
 use http::request::Parts;
@@ -24,11 +24,11 @@ pub(crate) enum Access {
 }
 
 impl Access {
-    /// Authorises a request. Its document is read first, because policies can depend on its content; the document's
-    /// memory is reserved as long as the permit is held.
+    /// Authorises a request. Its XML body (`document`) is read first, because policies can depend on the content. The
+    /// memory for the body stays reserved as long as the returned permit is held.
     ///
     /// # Errors
-    /// Those of `Guard::check`, and of a document that can't be read.
+    /// The errors of `Guard::check`. Also fails if the XML body can't be read.
     pub async fn authorize(
         &self,
         operation: Operation,
@@ -60,7 +60,8 @@ impl Access {
 }
 
 impl Access {
-    /// Whether an anonymous request may be forwarded to another datacenter, which decides on it.
+    /// Checks an anonymous request before it is forwarded to another datacenter. The body is not read here, and the
+    /// other datacenter makes the final decision.
     ///
     /// # Errors
     /// Those of `Guard::check`.
@@ -77,7 +78,7 @@ impl Access {
     }
 }
 
-/// Reads a request's document, if it has one, for the guard and for the operation.
+/// Reads a request's XML body, if it has one, and stores it in `context` for the guard and for the operation.
 async fn read(document: Option<UnreadDocument>, context: &RequestContext) -> S3Result<Option<XmlPermit>> {
     let Some(document) = document else { return Ok(None) };
     let (bytes, permit) = document.read(context).await?;

@@ -28,7 +28,7 @@ pub struct AccessQuestion {
     /// `None` for requests without a signature.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// As in policies, such as `s3:GetObject`.
+    /// The action as it is written in policies, such as `s3:GetObject`.
     pub action: String,
     pub bucket: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -39,18 +39,18 @@ pub struct AccessQuestion {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessExplanation {
     pub allowed: bool,
-    /// In one sentence.
+    /// The reason for the decision, in one sentence.
     pub reason: String,
-    /// All statements that apply. One that denies overrides all others.
+    /// All statements that apply. A statement that denies overrides all others.
     pub statements: Vec<AccessStatement>,
 }
 
 /// A statement that applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessStatement {
-    /// Such as `policy readers of group staff`, or `bucket policy`.
+    /// The policy that contains the statement, such as `policy readers of group staff`, or `bucket policy`.
     pub policy: String,
-    /// Its `Sid`, or its position in the document.
+    /// The statement's `Sid`, or its position in the policy if it has no `Sid`.
     pub statement: String,
     /// `allow` or `deny`.
     pub effect: String,

@@ -1,5 +1,5 @@
-//! Converts access control lists between the wire format and `meridian-policy`: canned names, `x-amz-grant-*` headers,
-//! XML.
+//! Converts access control lists between their S3 wire formats and the types of `meridian-policy`. A request specifies
+//! an ACL by a canned name, by `x-amz-grant-*` headers, or in an XML body.
 //!
 //! Invariants: a grant names an existing account or one of S3's groups; an e-mail address is replaced by the account's
 //! id.
@@ -180,8 +180,8 @@ pub(crate) fn grants(objects: &Objects, acl: &Acl) -> Vec<dto::Grant> {
     acl.grants.iter().map(grant).collect()
 }
 
-/// The access control list of the objects of a bucket's access log: the owner's grant and those in the configuration.
-/// `None` if the configuration has no grants.
+/// Returns the ACL for the objects that store a bucket's access log. It contains the owner's grant and the grants in
+/// the logging configuration. Returns `None` if the configuration has no grants.
 ///
 /// # Errors
 /// `MalformedXML` for a permission that S3 does not allow in this list, and the errors for an invalid grantee.
@@ -211,7 +211,8 @@ fn display_name(objects: &Objects, id: &str) -> String {
 /// Checks whether a bucket accepts this ACL.
 ///
 /// # Errors
-/// `AccessControlListNotSupported` where ownership is enforced, `AccessDenied` for a public list that is blocked.
+/// `AccessControlListNotSupported` if the bucket's object ownership is `BucketOwnerEnforced`. `AccessDenied` if the ACL
+/// is public and the bucket blocks public ACLs.
 pub(crate) fn check_acl(row: &BucketRow, acl: &Acl) -> S3Result<()> {
     if ownership(row)?.is_enforced() {
         return Err(acls_off());

@@ -1,4 +1,4 @@
-//! The policy action of each operation, and the grant of an access control list that allows it.
+//! Maps each operation to its policy action, and to the ACL permission or the ownership that also allows the operation.
 //!
 //! Source: <https://docs.aws.amazon.com/service-authorization/latest/reference/list_amazons3.html>
 

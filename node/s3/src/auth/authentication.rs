@@ -1,10 +1,10 @@
 //! Verifies every form of signature that S3 has, before s3s sees the request.
 //!
-//! Afterwards the context holds the sender of the request. Headers in the query of a presigned URL are added to the
-//! request.
+//! After verification, the request context holds the sender (the principal). A presigned URL can carry headers as query
+//! parameters; these are added to the request's headers.
 //!
-//! Invariants: the context names a principal only if the signature is valid, the key exists and its session is valid;
-//! no other part of a presigned URL is used before that.
+//! Invariants: the context names a principal only if the signature is valid, the access key exists and, for a temporary
+//! key, the session is valid; the headers in a presigned URL are used only after these checks.
 
 use std::sync::Arc;
 
@@ -30,13 +30,13 @@ pub(crate) type Clock = Box<dyn Fn() -> u64 + Send + Sync>;
 /// Verifies the signatures of one gateway's requests.
 pub(crate) struct Authentication {
     credentials: Arc<dyn CredentialsProvider>,
-    /// The limit of simultaneous requests of one key.
+    /// Limits the number of concurrent requests per access key.
     keys: Arc<KeyLimits>,
     verifier: Verifier,
     clock: Clock,
 }
 
-/// A signature, by its location in the request.
+/// The signature of a request: version 4 in the `Authorization` header, version 4 in a presigned URL, or version 2.
 enum Signature<'r> {
     Header(Claim<'r>),
     Url(PresignedUrl),
@@ -49,12 +49,11 @@ impl Authentication {
         Self { credentials, keys, verifier, clock }
     }
 
-    /// Verifies the signature of a request, if it has one, and stores the sender in the context. Returns the verifier
-    /// for the chunks of its body if the signature covers them.
+    /// Verifies the signature of a request, if it has one, and stores the sender in the context. If the request's body
+    /// consists of signed chunks, returns the verifier for these chunks.
     ///
-    /// # Errors
-    /// `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, `AccessDenied` for an expired URL or an unsigned header,
-    /// `SlowDown`, and those of `KeyHolder`.
+    /// # Errors `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, `AccessDenied` for an expired URL or an unsigned
+    /// header, `SlowDown`, and the errors of `KeyHolder`.
     pub async fn verify(&self, parts: &mut Parts, context: &RequestContext) -> S3Result<Option<ChunkVerifier>> {
         let Some(signature) = Signature::of(parts)? else { return Ok(None) };
         let access_key = signature.access_key().to_owned();

@@ -7,7 +7,7 @@ use meridian_sigv4::SecretKey;
 use crate::auth::credentials::{CredentialsError, CredentialsProvider};
 use crate::protocol::principal::{Principal, SessionLimits};
 
-/// Looks up access keys in the catalog, of which every datacenter has a copy.
+/// Looks up access keys in the catalog. Every datacenter has a copy of the catalog.
 pub struct CatalogUsers(Objects);
 
 impl CatalogUsers {

@@ -20,16 +20,16 @@ pub trait CredentialsProvider: Send + Sync + 'static {
     /// Only when the look-up itself fails.
     async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError>;
 
-    /// The secret key of a session's access key, whose token has not been checked yet; `None` for any other key.
+    /// Returns the secret key for the temporary access key of a session, or `None` for any other access key. This does
+    /// not check the session token.
     fn session_secret(&self, _access_key: &str) -> Option<SecretKey> {
         None
     }
 
-    /// The sender of a session's request. `key_holder::session_principal` checks whether the long-lived key that
-    /// created the session still exists.
+    /// Returns the principal of a request that is signed with session credentials. This does not check whether the
+    /// long-lived access key that created the session still exists; `key_holder::session_principal` does that.
     ///
-    /// # Errors
-    /// `SessionError`; `Invalid` where there are no sessions.
+    /// # Errors `SessionError`. A provider that does not support sessions always returns `Invalid`.
     async fn session(&self, _access_key: &str, _token: &str) -> Result<Principal, SessionError> {
         Err(SessionError::Invalid)
     }

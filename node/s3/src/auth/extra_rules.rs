@@ -1,4 +1,5 @@
-//! Permissions that a request needs in addition to its own action: to set tags, ACLs or locks with a write.
+//! Additional permissions for writes. A write that also sets tags, an ACL or a lock needs the permission for each of
+//! these, in addition to the permission for the write itself.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutObject.html>
 
@@ -12,9 +13,9 @@ use crate::protocol::operation::Operation;
 /// The root element of the CreateBucket request body.
 pub(crate) const BUCKET_CREATION: &str = "CreateBucketConfiguration";
 
-/// Further actions that a write needs because of its headers. The users of an account need these actions, because their
-/// policies list actions one by one. Accounts themselves do not need them, nor do callers that a bucket's policy or ACL
-/// allows to write.
+/// Returns the additional actions that a write needs because of its headers. The guard requires these actions from the
+/// users of an account, because their policies list actions one by one. It does not require them from accounts
+/// themselves or from anonymous callers. In a bucket's ACL, the write permission covers all of these actions.
 pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec<Rule> {
     if !matches!(
         operation,

@@ -1,7 +1,7 @@
 //! Defines `Gateway`, through which the S3 operations use the store. Also has the functions that return a request's
 //! sender and its authorised bucket. The operations themselves are methods of `Gateway` in `object` and `bucket`.
 //!
-//! Invariants: an operation gets its buckets from `authorized_bucket`, before it uses them.
+//! Invariants: an operation looks up each bucket with `authorized_bucket` before it uses that bucket.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use crate::protocol::wire_values::bucket_name;
 /// S3's canonical id of anonymous senders.
 const ANONYMOUS_ID: &str = "65a011a29cdf8ec533ec3d1ccaae921c";
 
-/// Returns the time up to which every datacenter has all writes, including their bytes.
+/// Returns a timestamp. Every datacenter has all writes up to that timestamp, including their object data.
 pub type DurableEverywhere = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// S3 over `Objects`.
+/// Implements the S3 operations on top of `Objects`.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pub objects: Objects,
@@ -94,11 +94,10 @@ pub(crate) fn owner(principal: &Principal) -> dto::Owner {
     dto::Owner { id: Some(principal.owner().to_owned()), display_name: Some(principal.identity.display_name.clone()) }
 }
 
-/// The row of the bucket that the request is authorised for. `expected_owner` is the owner that the client requires, if
-/// any.
+/// Returns the catalog row of a bucket. The guard has already checked the request's permissions; the row that it read
+/// is reused if it is for the same bucket. `expected_owner` is the owner that the client requires, if any.
 ///
-/// # Errors
-/// `NoSuchBucket`; `AccessDenied` if the bucket has another owner than the expected one.
+/// # Errors `NoSuchBucket`; `AccessDenied` if the bucket's owner is not `expected_owner`.
 pub(crate) async fn authorized_bucket(
     objects: &Objects,
     extensions: &Extensions,

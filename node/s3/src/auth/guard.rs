@@ -1,7 +1,7 @@
 //! Authorises a request: finds the bucket and object that it accesses, and checks the caller's permissions.
 //!
-//! Invariants: a caller who may not list a bucket learns nothing about its content, so a missing object is denied like
-//! an existing one; a policy that can't be read allows nothing.
+//! Invariants: a caller who may not list a bucket learns nothing about its content, so such a caller gets
+//! `AccessDenied` for a missing object instead of `NoSuchKey`; a policy that can't be read allows nothing.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -41,14 +41,14 @@ use crate::protocol::wire_values::{bucket_name, object_key, rename_source};
 
 /// Size limit of the cache of parsed policies, in bytes. The cache is cleared when it is full.
 const POLICIES_SIZE_MAX: usize = 4 << 20;
-/// Memory of a cached policy in addition to its document.
+/// The estimated memory overhead of a cached policy, in bytes. It is added to the length of the policy text.
 const POLICY_SIZE_MIN: usize = 512;
 /// Prefix of the condition keys for the tags of an existing object, in lower case.
 const EXISTING_TAG: &str = "s3:existingobjecttag/";
 
 /// The header that requests to bypass governance retention. Using it needs a separate permission.
 const BYPASS_HEADER: &str = "x-amz-bypass-governance-retention";
-/// The header that makes a copy also delete its source (docs/adr/0208).
+/// With this header, a copy request also deletes its source (docs/adr/0208).
 pub(crate) const MOVE_HEADER: &str = "x-meridian-move";
 const LIST_RULE: Rule = Rule { action: "s3:ListBucket", need: Need::Bucket(Permission::Read) };
 const BYPASS_RULE: Rule = Rule { action: "s3:BypassGovernanceRetention", need: Need::Owner };
@@ -65,7 +65,7 @@ impl Authorized {
         self.0
     }
 
-    /// For tests whose operations have no catalog.
+    /// For tests that run operations without a catalog, and therefore without a guard.
     #[cfg(test)]
     pub fn without_guard(operation: Operation) -> Self {
         Self(operation)
@@ -117,11 +117,12 @@ impl Guard {
         self.objects.now_unix_ms()
     }
 
-    /// Waits until this datacenter has the writes that the client has seen elsewhere, including changes of the catalog.
-    /// Runs before the request is authorised.
+    /// Waits until this datacenter has the writes that the client has seen in other datacenters, including changes of
+    /// the catalog. The client identifies these writes with a token in `AFTER_HEADER`. This runs before the request is
+    /// authorised.
     ///
-    /// # Errors
-    /// `InvalidArgument` for an invalid token, `ServiceUnavailable` if the writes do not arrive within the limit.
+    /// # Errors `InvalidArgument` for an invalid token, `ServiceUnavailable` if the writes do not arrive before the
+    /// timeout.
     pub async fn await_session(&self, headers: &HeaderMap, context: &RequestContext) -> S3Result<()> {
         let Some(token) = headers.get(AFTER_HEADER) else { return Ok(()) };
         // A header value that is not valid text is treated as an invalid token.
@@ -182,10 +183,10 @@ impl Guard {
         Ok(row)
     }
 
-    /// Refuses an anonymous request before its document is read, unless the decision may depend on the document.
+    /// Checks an anonymous request before its XML body is read, so that it can be refused early. If the decision may
+    /// depend on the body, the request passes, and `check` decides after the body has been read.
     ///
-    /// # Errors
-    /// Those of `check`.
+    /// # Errors The same errors as `check`.
     pub async fn check_unread(
         &self,
         request: PolicyRequest<'_>,
@@ -205,7 +206,7 @@ impl Guard {
         if request.operation != Operation::DeleteObjects {
             return self.check(request, path, context).await.map(|_| ());
         }
-        // Without a policy all keys have the same permissions, so checking one made-up key is enough.
+        // Without a policy, all object keys have the same permissions, so checking one arbitrary key is enough.
         let rule = rule_of(Operation::DeleteObject, false).ok_or_else(access_denied)?;
         let allowed = has_permission(
             Caller::Anonymous,
@@ -285,7 +286,8 @@ impl Guard {
             true => self.begun(request, row, key).boxed().await,
             false => None,
         };
-        // A request that continues an upload is also allowed if the request that began the upload would be.
+        // A request that continues a multipart upload does not repeat the headers that began the upload. If it was
+        // denied above, check it again with the condition keys of those headers.
         let continues = begun.as_ref().filter(|_| !is_allowed).is_some_and(|begun| {
             let mut keys = keys.clone();
             add_keys_of_upload(begun, &row.owner, &mut keys);
@@ -322,7 +324,8 @@ impl Guard {
         }
     }
 
-    /// The object's attributes as given when its upload began; `None` if there is no such upload here.
+    /// Returns the attributes that the client set when it began the multipart upload. Returns `None` if the upload is
+    /// not found in this datacenter.
     async fn begun(&self, request: PolicyRequest<'_>, row: &BucketRow, key: &str) -> Option<Attributes> {
         let upload = request.query("uploadId").and_then(|text| text.parse().ok())?;
         let key = object_key(key).ok()?;
@@ -330,7 +333,8 @@ impl Guard {
         self.objects.list_parts(request).await.ok().map(|begun| begun.attributes)
     }
 
-    /// The condition keys of a request for a bucket; empty if no policy could use them.
+    /// Returns the condition keys of a request to a bucket. They are empty if neither the bucket nor the caller has a
+    /// policy.
     fn keys(&self, request: PolicyRequest<'_>, caller: Caller<'_>, access: &BucketAccess) -> Context {
         if access.policy.is_none() && !caller.user().is_some_and(has_policies) {
             return Context::new();
@@ -338,7 +342,7 @@ impl Guard {
         self.all_keys(request, &access.owner)
     }
 
-    /// All condition keys of a request for a bucket of `owner`.
+    /// Returns all condition keys of a request to a bucket that belongs to `owner`.
     pub fn all_keys(&self, request: PolicyRequest<'_>, owner: &str) -> Context {
         let mut keys = request.context();
         keys.add("aws:RequestedRegion", self.objects.region().to_string());
@@ -421,8 +425,9 @@ impl Guard {
         }
     }
 
-    /// Access logs are written as objects into the target, so the caller needs the permission to write there. An
-    /// invalid target passes this check, because the operation itself refuses it later.
+    /// Checks the target bucket of PutBucketLogging. Access logs are written as objects into that bucket, so the caller
+    /// needs the permission to write there. An invalid target passes this check, because the operation itself refuses
+    /// it later.
     async fn check_log_target(
         &self,
         request: PolicyRequest<'_>,
@@ -445,10 +450,10 @@ impl Guard {
         if has_permission(caller, rule, &arn, &keys, &access, None) { Ok(()) } else { Err(access_denied()) }
     }
 
-    /// The positions of the keys in a DeleteObjects that may not be deleted.
+    /// Returns the indexes of the objects in a DeleteObjects request that the caller may not delete.
     ///
-    /// # Errors
-    /// `MalformedXML`: a document that can't be parsed here must not reach s3s, which might accept it.
+    /// # Errors `MalformedXML` if the body can't be parsed. Such a body must not reach s3s: if s3s accepted it, the
+    /// objects would be deleted without a permission check.
     async fn denied_deletes(
         &self,
         request: PolicyRequest<'_>,
@@ -457,7 +462,7 @@ impl Guard {
         access: &BucketAccess,
         keys: &Context,
     ) -> S3Result<HashSet<usize>> {
-        // A request without a document needs no check, because s3s refuses it later.
+        // A request without a body needs no check, because s3s refuses it later.
         let Some(body) = request.body.filter(|body| !body.is_empty()) else { return Ok(HashSet::new()) };
         let delete: dto::Delete = from_text(std::str::from_utf8(body).map_err(|_| malformed_xml())?)?;
         if delete.objects.len() > DELETES_IN_REQUEST_MAX {
@@ -502,8 +507,7 @@ impl Guard {
         if decide(Caller::User(user), question, target) { Ok(()) } else { Err(access_denied()) }
     }
 
-    /// # Errors
-    /// `AccessDenied` when a policy of the caller's can't be read.
+    /// # Errors `AccessDenied` when one of the caller's policies can't be parsed.
     pub fn caller(&self, principal: Option<&Principal>) -> S3Result<Option<UserCaller>> {
         let Some(principal) = principal else { return Ok(None) };
         let identity = &principal.identity;
@@ -572,7 +576,7 @@ fn has_policies(user: &UserCaller) -> bool {
     !user.policies.is_empty() || user.session.is_some()
 }
 
-/// Whether a requested bypass of governance retention is allowed; `true` for requests without one.
+/// Whether the caller may bypass governance retention. Also `true` if the request does not attempt a bypass.
 fn may_bypass(
     request: PolicyRequest<'_>,
     caller: Caller<'_>,
@@ -586,7 +590,8 @@ fn may_bypass(
     !bypasses || has_permission(caller, BYPASS_RULE, &format!("{}/{key}", bucket_arn(row)), keys, access, None)
 }
 
-/// Whether a request reads encrypted data: the content, or the checksum that HEAD returns on demand (S3).
+/// Whether a request has to decrypt an encrypted object. GET does. As in S3, HEAD does only if the client requests the
+/// object's checksum.
 fn decrypts(request: PolicyRequest<'_>) -> bool {
     match request.operation {
         Operation::GetObject => true,
@@ -621,7 +626,8 @@ fn is_charged(request: PolicyRequest<'_>, caller: Caller<'_>, row: &BucketRow) -
     if caller.user().is_some() && agrees_to_pay(request) { Ok(true) } else { Err(access_denied()) }
 }
 
-/// Adds `s3:VersionId` for a version that is not named in the query, but in a copy source or a DeleteObjects body.
+/// Adds the condition key `s3:VersionId` for a version from a copy source or a DeleteObjects body. The request's own
+/// condition keys cover only a version in the query.
 fn with_version(keys: &Context, version: Option<&str>) -> Context {
     let mut keys = keys.clone();
     if let Some(version) = version {
@@ -630,8 +636,8 @@ fn with_version(keys: &Context, version: Option<&str>) -> Context {
     keys
 }
 
-/// Whether the caller may make a listing that shows the key: a listing of the key's folder, or of the key itself. The
-/// `prefix` parameter of this request has no influence on that.
+/// Whether the caller could see the object key in a listing. Two listing prefixes are tried: the key's folder and the
+/// key itself. A `prefix` parameter in the current request is ignored.
 fn may_list_key(caller: Caller<'_>, row: &BucketRow, key: &str, keys: &Context, access: &BucketAccess) -> bool {
     let folder = &key[..key.rfind('/').map_or(0, |slash| slash + 1)];
     [folder, key].into_iter().any(|prefix| {

@@ -9,7 +9,8 @@ use crate::protocol::errors::{SLOW_DOWN_S, error, unavailable};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
 
-/// The holder of an access key. For a session's key it is known only after its token was read.
+/// The holder of an access key. For a session, only the secret key is known at first; the principal is known after the
+/// session token has been read.
 pub(crate) enum KeyHolder {
     User(Principal),
     Session(SecretKey),
@@ -26,7 +27,7 @@ impl KeyHolder {
         principal.map(Self::User).ok_or_else(unknown_key)
     }
 
-    /// The key's secret, to verify a signature with.
+    /// The secret key that verifies the request's signature.
     pub fn secret(&self) -> &SecretKey {
         match self {
             Self::User(principal) => &principal.secret_key,
@@ -34,7 +35,8 @@ impl KeyHolder {
         }
     }
 
-    /// The owner of the access key, once the signature is valid. `token` is the session token of the request.
+    /// Returns the owner of the access key. Call this only after the signature has been verified. `token` is the
+    /// session token of the request.
     ///
     /// # Errors
     /// `InvalidAccessKeyId`, `InvalidToken`, `ExpiredToken`.
@@ -55,7 +57,7 @@ impl KeyHolder {
     }
 }
 
-/// The principal of a session, as long as the long-lived key that the session derives from is active.
+/// Returns the principal of a session. Fails if the long-lived access key that created the session is no longer active.
 ///
 /// # Errors
 /// `SessionError`.

@@ -1,9 +1,9 @@
 //! Permissions for the keys of SSE-KMS objects: a caller needs `kms:GenerateDataKey` to write such an object, and
 //! `kms:Decrypt` to read it or to continue its upload. Both are needed in addition to the permission for the object.
 //!
-//! Keys have no policies of their own, so the caller's policies decide. The resource is
-//! `arn:aws:kms:REGION:ACCOUNT:key/NAME`, where `ACCOUNT` is the bucket's owner. Invariants: a key has one ARN here,
-//! whichever name a client uses.
+//! KMS keys have no policies of their own, so the caller's policies decide. The resource is
+//! `arn:aws:kms:REGION:ACCOUNT:key/NAME`, where `ACCOUNT` is the bucket's owner. Invariants: policies always see the
+//! same ARN for a KMS key, whether the client names the key by its ARN or by its name alone.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingKMSEncryption.html>
 
@@ -24,7 +24,7 @@ use crate::protocol::sse::Sse;
 pub(crate) const DECRYPT: &str = "kms:Decrypt";
 pub(crate) const GENERATE: &str = "kms:GenerateDataKey";
 
-/// Checks the permission to use a key for an object. `keys` are the condition keys of the request.
+/// Checks the permission to use a KMS key for an object. `keys` are the condition keys of the request.
 ///
 /// # Errors
 /// `AccessDenied`; `InvalidArgument` for an anonymous request.
@@ -65,8 +65,7 @@ pub(crate) fn key_of(encryption: Option<&Encryption>) -> Option<&str> {
 
 /// The KMS key of a new object, from its request's headers or its bucket's default.
 ///
-/// # Errors
-/// `InternalError` for a default that can't be read.
+/// # Errors `InternalError` if the bucket's default encryption can't be read.
 pub(crate) fn key_of_new(headers: &HeaderMap, row: &BucketRow) -> S3Result<Option<String>> {
     let requested = Sse { takes_customer_keys: true }.requested_encryption(headers);
     let key_id = match requested.ok() {

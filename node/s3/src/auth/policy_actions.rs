@@ -1,7 +1,7 @@
 //! Validates the actions and condition keys of policies. A bucket policy may name only S3 actions, and each action
 //! needs a matching resource (bucket or object) in its statement. Unknown S3 condition keys are refused, because a
-//! misspelt key would allow everyone or no one. Other policies may name actions that this store does not have, but no
-//! misspelt S3 actions.
+//! condition with a misspelt key would match either every request or none. The policies of users, groups and roles may
+//! name actions that Meridian does not have, but misspelt S3 actions are refused there too.
 //!
 //! Policies are checked only when they are put. Policies that are already stored stay in force.
 //!
@@ -146,11 +146,11 @@ const CONDITION_KEYS: [&str; 28] = [
     "tlsversion",
     "versionid",
 ];
-/// The number of letters in which a misspelt action may differ.
+/// An unknown action counts as misspelt if it differs from an S3 action in at most this many letters.
 const MISSPELT_DISTANCE_MAX: usize = 2;
 /// The longest name of an action.
 const NAME_LENGTH_MAX: usize = 64;
-/// Prefixes of keys that end with the name of a tag.
+/// Prefixes of condition keys that end with the name of a tag.
 const TAG_KEYS: [&str; 4] = ["existingobjecttag/", "requestobjecttag/", "buckettag/", "accesspointtag/"];
 
 /// Checks the statements of a policy that is well-formed.
@@ -164,7 +164,7 @@ pub(crate) fn check_actions(policy: &str) -> S3Result<()> {
     listed(&document["Statement"]).into_iter().try_for_each(|statement| check_statement(statement, &known))
 }
 
-/// The first misspelt S3 action of an identity's policy, with the correct name.
+/// Returns the first misspelt S3 action in the policy of a user, group or role, and the name that was probably meant.
 pub(crate) fn misspelt_action(policy: &str) -> Option<(String, String)> {
     let document: Value = serde_json::from_str(policy).unwrap_or_default();
     let statements = listed(&document["Statement"]).into_iter();

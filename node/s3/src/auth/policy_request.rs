@@ -1,7 +1,7 @@
 //! The values of a request's condition keys, for the evaluation of policies.
 //!
-//! Invariants: a key that the request does not have stays absent; facts about the caller come from the verified
-//! principal, never from headers.
+//! Invariants: a condition key is absent if the request has no value for it; facts about the caller come from the
+//! verified principal, never from headers.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/amazon-s3-policy-keys.html>
 
@@ -42,13 +42,13 @@ pub(crate) struct PolicyRequest<'a> {
     /// `None` if the connection has no TLS, or TLS ends at a proxy.
     pub tls: Option<TlsVersion>,
     pub now_unix_ms: u64,
-    /// The XML body, where there is one.
+    /// The XML body, if the request has one.
     pub body: Option<&'a [u8]>,
     pub principal: Option<&'a Principal>,
 }
 
 impl<'a> PolicyRequest<'a> {
-    /// A request without a document.
+    /// Creates a request whose `body` is `None`.
     pub fn new(
         operation: Operation,
         uri: &'a Uri,
@@ -125,12 +125,13 @@ impl<'a> PolicyRequest<'a> {
             context.add("aws:username", identity.name.clone());
         }
         for (key, value) in &identity.tags {
-            // A session stores its issue time as a tag, which becomes a condition key of its own. Clients can't forge
-            // it, because they can't set tags that begin with `aws:`.
+            // A session stores its issue time in the tag `aws:TokenIssueTime`. This tag becomes a condition key without
+            // the prefix `aws:PrincipalTag/`. Clients can't forge it, because they can't set tags that begin with
+            // `aws:`.
             let name = if key == TOKEN_ISSUE_TIME { key.clone() } else { format!("aws:PrincipalTag/{key}") };
             context.add(&name, value.clone());
         }
-        // AWS services do not call this store, neither for themselves nor on behalf of others.
+        // AWS services never call Meridian, either directly or on behalf of a user.
         context.add("aws:PrincipalIsAWSService", "false");
         context.add("aws:ViaAWSService", "false");
         if session_token(self.headers, self.uri).is_some() {

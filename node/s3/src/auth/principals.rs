@@ -1,7 +1,7 @@
 //! All principals that a policy can name. Policies are stored with the unique ids of principals and shown with their
 //! names.
 //!
-//! This module is used when a policy is put or shown, and not for decisions.
+//! The list of principals is used only when a policy is stored or shown. Access decisions use only `as_caller`.
 
 use meridian_object::{Identity, ObjectError, Objects};
 use meridian_policy::{KnownPrincipal, UserCaller};
@@ -20,7 +20,7 @@ fn known_principal(identity: Identity) -> KnownPrincipal {
     KnownPrincipal { caller: as_caller(&identity), arn }
 }
 
-/// An identity without its policies.
+/// Converts an identity to a `UserCaller` that has no policies yet.
 pub(crate) fn as_caller(identity: &Identity) -> UserCaller {
     UserCaller {
         id: identity.id.clone(),

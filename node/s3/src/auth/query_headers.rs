@@ -1,5 +1,5 @@
-//! Headers in the query of a presigned URL. Libraries write the object's attributes there, so that the user of the URL
-//! does not have to send them.
+//! Headers in the query of a presigned URL. Client libraries put headers such as the object's content type into the
+//! query, so that the user of the URL does not have to send them.
 //!
 //! Invariants: only parameters that a verified signature covers are used; a header of the request takes precedence over
 //! the query only if the signature covers that header.
@@ -22,11 +22,11 @@ const SIGNING: [&str; 7] = [
     "x-amz-signature",
     "x-amz-signedheaders",
 ];
-/// Prefix of checksum parameters, which S3 ignores. A URL is signed before its body exists, and some libraries sign the
-/// checksum of an empty body.
+/// Prefix of checksum parameters. They are ignored, as in S3: a URL is signed before the body exists, so some libraries
+/// put the checksum of an empty body into the URL.
 const CHECKSUMS: &str = "x-amz-checksum-";
-/// Headers without S3's prefix that change the effect of a request. `Expires` is not among them, because in a URL it is
-/// the expiry of a version 2 signature.
+/// Headers that change the effect of a request but do not begin with `x-amz-`. `Expires` is not among them, because in
+/// a URL it is the expiry of a version 2 signature.
 const OTHERS: [&str; 11] = [
     "cache-control",
     "content-disposition",
@@ -44,8 +44,7 @@ const OTHERS: [&str; 11] = [
 /// Adds the headers in the query of a presigned URL to the request. `is_signed` returns whether the signature covers a
 /// header of the request.
 ///
-/// # Errors
-/// `InvalidArgument` for a value that no header can have.
+/// # Errors `InvalidArgument` for a parameter whose value is not a valid header value.
 pub(crate) fn take_query_headers(parts: &mut Parts, is_signed: impl Fn(&str) -> bool) -> S3Result<()> {
     let mut taken: Vec<(HeaderName, HeaderValue)> = Vec::new();
     for pair in parts.uri.query().unwrap_or_default().split('&') {

@@ -1,4 +1,4 @@
-//! Requester-pays buckets: a request has to agree to pay.
+//! Requester-pays buckets. A caller from another account must state in each request that it agrees to pay.
 //!
 //! Meridian does not bill requests. It still enforces the setting, because owners use it to prevent accidental reads by
 //! others.
@@ -11,7 +11,7 @@ use s3s::{S3Result, dto};
 use crate::auth::policy_request::PolicyRequest;
 use crate::protocol::document_xml::from_text;
 
-/// A header, or a parameter of a presigned URL.
+/// The header, or the parameter of a presigned URL, with which a caller agrees to pay.
 const PAYER: &str = "x-amz-request-payer";
 pub(crate) const REQUESTER: &str = "requester";
 

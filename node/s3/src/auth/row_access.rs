@@ -34,7 +34,8 @@ pub(crate) fn ownership(row: &BucketRow) -> S3Result<Ownership> {
     Ok(Ownership::from_name(text).unwrap_or_default())
 }
 
-/// The owner and the ACL of an object. Where ownership is enforced, the bucket's owner owns all objects.
+/// The owner and the ACL of an object. If the bucket's object ownership is `BucketOwnerEnforced`, the bucket's owner
+/// owns all objects, and their stored ACLs are ignored.
 ///
 /// # Errors
 /// `InternalError` for a stored ACL that can't be read.

@@ -1,7 +1,8 @@
-//! Returns S3's errors for signatures that are incomplete or made for another scope. The s3s library would return a
-//! less precise error, or none.
+//! Returns S3's errors for signatures that are incomplete or have the wrong scope, such as another service or day. The
+//! s3s library would return a less precise error, or none.
 //!
-//! Invariants: no response depends on secrets or on which keys exist; the signature itself is verified elsewhere.
+//! Invariants: no response depends on secret keys or on which access keys exist; the signature itself is verified
+//! elsewhere.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-authenticating-requests.html>
 
@@ -70,7 +71,8 @@ fn wrong_header(authorization: &str, date: Option<&str>) -> Option<String> {
     wrong_scope(credential, date)
 }
 
-/// Describes the error in the scope of `KEY/DAY/REGION/SERVICE/aws4_request`, if any. Its form was checked before.
+/// Returns an error text if the day, the service or the last field of a credential is wrong. The credential has the
+/// format `KEY/DAY/REGION/SERVICE/aws4_request`; `server::admission` has already checked this format.
 fn wrong_scope(credential: &str, date: Option<&str>) -> Option<String> {
     let mut fields = credential.split('/').skip(1);
     let (day, _, service, terminal) = (fields.next()?, fields.next()?, fields.next()?, fields.next()?);

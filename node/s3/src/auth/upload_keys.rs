@@ -1,4 +1,4 @@
-//! Condition keys of an upload, from the headers of the request that began it.
+//! The condition keys of a multipart upload. They come from the headers of its CreateMultipartUpload request.
 //!
 //! UploadPart and CompleteMultipartUpload do not repeat these headers. A policy may require that every object is
 //! encrypted, or belongs to the bucket's owner. Without the original headers, such a policy would deny all multipart
@@ -24,8 +24,8 @@ pub(crate) fn continues_upload(operation: Operation) -> bool {
     matches!(operation, Operation::UploadPart | Operation::UploadPartCopy | Operation::CompleteMultipartUpload)
 }
 
-/// Adds the condition keys of the request that began the upload. ACLs are stored as grants, so all canned ACL names
-/// that give the same grants are added.
+/// Adds the condition keys of the request that began the upload. An upload stores the grants of its ACL, but not the
+/// name of the canned ACL that the client sent. Therefore every canned ACL name that gives these grants is added.
 pub(crate) fn add_keys_of_upload(attributes: &Attributes, bucket_owner: &str, keys: &mut Context) {
     match attributes.encryption.as_ref().map(|encryption| &encryption.method) {
         Some(EncryptionMethod::Managed { .. }) => keys.add("s3:x-amz-server-side-encryption", "AES256"),

@@ -1,13 +1,13 @@
-//! Server access logs: a line for each request of a bucket with logging, written as objects into the configured target
-//! bucket.
+//! Server access logs. Each request to a bucket that has logging enabled produces one line. The lines are written as
+//! objects into the configured target bucket.
 //!
 //! Lines are buffered in memory per source bucket. They are written every `interval`, when a bucket's buffer grows
-//! large, and when the port closes. The target bucket is looked up when they are written. `access_log_lines` formats
-//! them.
+//! large, and when the gateway stops serving. The target bucket is looked up when they are written. `access_log_lines`
+//! formats them.
 //!
-//! Invariants: No request waits for its line. The buffered lines take at most `LINES_SIZE_MAX` bytes; further lines are
-//! dropped, and their number is logged. A killed process loses its buffered lines (S3 also delivers them on a
-//! best-effort basis). Writing a log object is not a request, so it produces no line.
+//! Invariants: No request waits until its line is written. The buffered lines take at most `LINES_SIZE_MAX` bytes;
+//! further lines are dropped, and their number is logged. A killed process loses its buffered lines (S3 also delivers
+//! them on a best-effort basis). Writing a log object is not a request, so it produces no line.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/ServerLogs.html>
 
@@ -29,11 +29,11 @@ use crate::bucket::headers::region_of;
 use crate::protocol::checksums::ALGORITHM_DEFAULT;
 use crate::protocol::wire_values::{bucket_name, object_key};
 
-/// Bytes of all waiting lines.
+/// The maximum total size of the buffered lines, in bytes.
 const LINES_SIZE_MAX: usize = 32 << 20;
 /// Once a bucket's lines have this many bytes, they are written without waiting for the interval.
 const OBJECT_SIZE_MAX: usize = 4 << 20;
-/// Time for writing the last lines when the port closes.
+/// The timeout for writing the remaining lines when the gateway stops serving.
 const LAST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -43,11 +43,11 @@ struct Waiting {
     dropped: u64,
 }
 
-/// The lines of one gateway.
+/// The buffered access log lines of one gateway.
 pub(crate) struct BucketLogs {
     waiting: Mutex<Waiting>,
     is_much: Notify,
-    /// Set when the port has closed. It ends the loop in `follow`.
+    /// Set when the gateway has stopped serving. It ends the loop in `follow`.
     is_closed: AtomicBool,
     ids: RequestIds,
 }
@@ -62,7 +62,7 @@ impl BucketLogs {
         })
     }
 
-    /// Adds a line, which ends with its line feed.
+    /// Adds a line to the buffer. `line` must end with a line feed.
     pub fn add(&self, bucket: &BucketName, line: &str) {
         let mut waiting = self.waiting.lock();
         if waiting.size + line.len() > LINES_SIZE_MAX {
@@ -76,13 +76,15 @@ impl BucketLogs {
         };
         let was_much = lines.len() >= OBJECT_SIZE_MAX;
         lines.push_str(line);
-        // Notify only once: lines that could not be written wait for the next interval.
+        // Notify only when the buffer crosses the threshold. A failed write leaves the buffer above the threshold, and
+        // the retry must wait for the next interval instead of starting with every request.
         if !was_much && lines.len() >= OBJECT_SIZE_MAX {
             self.is_much.notify_one();
         }
     }
 
-    /// Writes the waiting lines while `serving` lasts, and the remaining ones once no request can arrive any more.
+    /// Runs `serving` and writes the buffered lines periodically. When `serving` completes, no more requests can
+    /// arrive, and the remaining lines are written.
     pub async fn follow(&self, serving: impl Future<Output = ()>, objects: &Objects, interval: Duration) {
         let writing = async {
             while !self.is_closed.load(Ordering::Acquire) {

@@ -1,4 +1,4 @@
-//! GetBucketLogging, PutBucketLogging, and the keys of the objects that hold the lines.
+//! GetBucketLogging, PutBucketLogging, and the object keys under which access logs are stored.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLogging.html>
 
@@ -28,7 +28,7 @@ impl Gateway {
         Ok(S3Response::new(dto::GetBucketLoggingOutput { logging_enabled }))
     }
 
-    /// The target must exist and belong to the same account (S3).
+    /// As in S3, the target bucket must exist and have the same owner as the logged bucket.
     pub(crate) async fn on_put_bucket_logging(
         &self,
         request: S3Request<dto::PutBucketLoggingInput>,
@@ -109,7 +109,7 @@ pub(super) fn key_of_log(
         None => format!("{prefix}{seconds}-{id}"),
         Some(source) => {
             let day = seconds.get(..10).unwrap_or_default();
-            // Keys by event time contain only the day.
+            // With `EventTime`, the key contains only the day; the time of day is zero.
             let time = if source == "EventTime" { format!("{day}-00-00-00") } else { seconds.clone() };
             let (owner, bucket, folders) = (&row.owner, &row.name, day.replace('-', "/"));
             format!("{prefix}{owner}/{region}/{bucket}/{folders}/{time}-{id}")

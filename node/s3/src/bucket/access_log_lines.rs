@@ -6,8 +6,8 @@
 //! "referer" "agent" version host-id signature cipher authentication host tls access-point acl-required region
 //! ```
 //!
-//! Invariants: an entry is exactly one line; a field that may contain spaces is quoted and contains no quotes; no
-//! secret is in it.
+//! Invariants: an entry is exactly one line; a field that may contain spaces is quoted and contains no quotes; an entry
+//! contains no secrets.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/LogFormat.html>
 
@@ -32,13 +32,14 @@ pub(crate) struct LoggedResponse<'a> {
     pub status: StatusCode,
     pub error_code: Option<&'a str>,
     pub headers: &'a HeaderMap,
-    /// Announced lengths of the bodies of request and response.
+    /// The declared lengths of the request body and the response body.
     pub sizes: (Option<u64>, Option<u64>),
     pub latency: Duration,
     pub now_unix_ms: u64,
 }
 
-/// A request whose line is added once its response is sent.
+/// The pending log line of a request. The line is added to the log when this value is dropped, after the response has
+/// been sent.
 pub(crate) struct LoggedRequest {
     logs: Arc<BucketLogs>,
     bucket: BucketName,
@@ -50,7 +51,7 @@ pub(crate) struct LoggedRequest {
 }
 
 impl LoggedRequest {
-    /// `None` for a request for a bucket without logging.
+    /// Returns `None` if the request's bucket does not have logging enabled.
     pub fn new(
         logs: &Arc<BucketLogs>,
         context: &RequestContext,
@@ -172,7 +173,7 @@ fn protocol(version: Version) -> &'static str {
     }
 }
 
-/// `REST.GET.OBJECT`: S3's names of operations in these logs.
+/// Returns the name of an operation in S3's access logs, such as `REST.GET.OBJECT`.
 fn operation(name: &str, method: &Method) -> String {
     let resource = match name {
         "GetObject" | "HeadObject" | "PutObject" | "DeleteObject" | "PostObject" => "OBJECT",

@@ -43,11 +43,11 @@ const HOME_HEADER: &str = "x-meridian-home";
 /// Sets the replica code of a new bucket.
 const REPLICATION_HEADER: &str = "x-meridian-replication";
 
-/// Requests the usage of a bucket in the headers of HeadBucket.
+/// With this request header, HeadBucket returns the bucket's usage in its response headers.
 const USAGE_HEADER: &str = "x-meridian-usage";
 
 impl Gateway {
-    /// The buckets of the caller's account; all buckets for an administrator.
+    /// Lists the buckets of the caller's account. An administrator gets all buckets.
     pub(crate) async fn on_list_buckets(
         &self,
         request: S3Request<dto::ListBucketsInput>,
@@ -95,7 +95,8 @@ impl Gateway {
         let region = constraint.map(|constraint| region_named(&self.objects, &request.headers, constraint.as_str()));
         let region = region.transpose()?.flatten();
         let code = replica_code(&self.objects, &request.headers)?;
-        // Object Lock needs versioning from the first write on, so it also enables versioning.
+        // Object Lock needs versioning from the first write on, so a bucket with Object Lock is created with versioning
+        // enabled.
         let locks = input.object_lock_enabled_for_bucket == Some(true);
         let home = requested_home(&self.objects, &request.headers)?;
         let mut settings = BucketSettings {
@@ -116,7 +117,7 @@ impl Gateway {
         let outcome = self.objects.create_bucket(&name, settings, principal.owner()).await;
         let outcome = outcome.map_err(failed(&request.extensions))?;
         if outcome.existed {
-            // If the existing bucket has another home than the requested one, report a name conflict.
+            // If the home of the existing bucket differs from the requested home, report a name conflict.
             let same = home.is_none_or(|home| outcome.bucket.settings.home == Some(home));
             if !same {
                 return Err(object_error(ObjectError::BucketAlreadyExists(name), None));
@@ -194,10 +195,10 @@ fn replica_code(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Repli
     Ok(Some(code))
 }
 
-/// `x-meridian-home: dc-b`, checked against the cluster's members; `none` and no header mean no home.
+/// Parses the home of a new bucket from a header such as `x-meridian-home: dc-b`. The datacenter must be a member of
+/// the cluster. The bucket has no home if the header is missing or its value is `none`.
 ///
-/// # Errors
-/// `InvalidArgument` with the valid names.
+/// # Errors `InvalidArgument` for an unknown datacenter. The message lists the valid names.
 fn requested_home(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<DatacenterId>> {
     let Some(value) = headers.get(HOME_HEADER) else { return Ok(None) };
     let name = value.to_str().map_err(|_| invalid_argument(HOME_HEADER, "must be the name of a datacenter"))?;
@@ -208,8 +209,7 @@ fn requested_home(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Dat
 /// returned to clients. The valid names are the cluster's datacenters, AWS's regions, and the region that the client
 /// has signed this request for.
 ///
-/// # Errors
-/// `InvalidLocationConstraint` for any other.
+/// # Errors `InvalidLocationConstraint` for any other name.
 fn region_named(objects: &Objects, headers: &HeaderMap, constraint: &str) -> S3Result<Option<DatacenterName>> {
     let constraint = match constraint {
         "" => return Ok(None),
@@ -226,14 +226,14 @@ fn region_named(objects: &Objects, headers: &HeaderMap, constraint: &str) -> S3R
         .ok_or_else(|| error(S3ErrorCode::InvalidLocationConstraint, "The specified location-constraint is not valid"))
 }
 
-/// In us-east-1, S3 lets callers create a bucket again that they already own. Clients that have no region configured
-/// sign for us-east-1.
+/// Whether the request is signed for us-east-1. In that region, CreateBucket succeeds in S3 even if the caller already
+/// owns the bucket. Clients that have no region configured sign for us-east-1.
 fn is_signed_for_oldest_region(headers: &HeaderMap) -> bool {
     let authorization = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
     authorization.contains("/us-east-1/s3/")
 }
 
-/// Whether a name has the form of `ap-southeast-2`.
+/// Whether a name has the format of an AWS region, such as `ap-southeast-2`.
 fn is_region_of_aws(name: &str) -> bool {
     let parts: Vec<&str> = name.split('-').collect();
     let is_word = |part: &&str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_lowercase());

@@ -1,8 +1,9 @@
 //! Bucket tags through the S3 Control API: `/v20180820/tags/ARN`. Terraform reads and writes the tags of a bucket
 //! there, and not through S3's own API.
 //!
-//! Clients prepend the account id to the endpoint's host name, so it looks like a virtual-host bucket. These requests
-//! are therefore recognised by the header `x-amz-account-id`. Nothing else of S3 Control is offered.
+//! Clients prepend the account id to the endpoint's host name, so the account id looks like the bucket name of a
+//! virtual-hosted request. These requests are therefore recognised by the header `x-amz-account-id`. No other S3
+//! Control operation is supported.
 //!
 //! Invariants: the signature is verified and the permissions are checked before anything is read or written.
 //!
@@ -43,12 +44,12 @@ pub(crate) struct ControlTags {
     pub gateway: Gateway,
     pub guard: Guard,
     pub credentials: Arc<dyn CredentialsProvider>,
-    /// Requests of one key that may run at once.
+    /// Limits the number of concurrent requests per access key.
     pub keys: Arc<KeyLimits>,
     pub verifier: Verifier,
 }
 
-/// The bucket whose tags a request is about, if it is an S3 Control request for tags.
+/// Returns the bucket that an S3 Control request for tags names. Returns `None` for any other request.
 pub(crate) fn tagged_bucket(parts: &Parts) -> Option<String> {
     let arn = parts.uri.path().strip_prefix(PATH).filter(|_| parts.headers.contains_key(ACCOUNT_HEADER))?;
     let arn = url_decode(arn)?;
@@ -59,8 +60,8 @@ pub(crate) fn tagged_bucket(parts: &Parts) -> Option<String> {
 impl ControlTags {
     /// ListTagsForResource, TagResource, UntagResource.
     ///
-    /// # Errors
-    /// Those of the signature and the guard; `MethodNotAllowed`, `MalformedXML`, `InvalidTag`.
+    /// # Errors The errors of the signature check and of `Guard::check`; `MethodNotAllowed`, `MalformedXML`,
+    /// `InvalidTag`.
     pub async fn respond(
         &self,
         parts: &Parts,
@@ -100,7 +101,7 @@ impl ControlTags {
         Ok(response)
     }
 
-    /// Returns the bucket after the request's sender is authenticated and authorised.
+    /// Authenticates and authorises the request, and returns the bucket's row.
     async fn admitted(
         &self,
         parts: &Parts,

@@ -1,5 +1,5 @@
-//! Cross-origin requests of browsers: which rule of a bucket applies to a request, the responses to preflights, and the
-//! headers of other responses.
+//! Cross-origin requests from browsers (CORS). This module finds the bucket's rule that applies to a request, responds
+//! to preflight requests, and builds the CORS headers of other responses.
 //!
 //! Invariants: a preflight needs no signature, and its response contains only what the rules allow.
 //!
@@ -26,7 +26,7 @@ pub(crate) struct CrossOrigin {
     origin: String,
     /// The method of the request, or the one that a preflight announces.
     method: String,
-    /// Lower case.
+    /// The header names from `Access-Control-Request-Headers`, in lower case.
     headers: Vec<String>,
 }
 
@@ -97,8 +97,8 @@ pub(crate) async fn rules_of(objects: &Objects, bucket: &str) -> Option<dto::COR
 
 /// The response to a preflight.
 ///
-/// # Errors
-/// `BadRequest` without an origin or a method, `NoSuchBucket`, `AccessForbidden` when no rule covers it.
+/// # Errors `BadRequest` without an origin or a method, `NoSuchBucket`, `AccessForbidden` when no rule allows the
+/// request.
 pub(crate) async fn preflight(
     objects: &Objects,
     bucket: Option<&str>,

@@ -1,5 +1,6 @@
-//! Reads of configuration that is not supported yet. The response is the one that S3 gives if the configuration was
-//! never set. Clients and infrastructure tools read these settings routinely and treat a 501 as a failure.
+//! Requests that read or delete kinds of bucket configuration that Meridian does not support yet. The response is the
+//! one that S3 gives if the configuration was never set. Clients and infrastructure tools read these settings routinely
+//! and treat a 501 as a failure.
 //!
 //! Invariants: every response requires that the bucket exists and that the request is authorised.
 
@@ -81,7 +82,7 @@ fn no_such_configuration() -> S3Error {
 }
 
 impl Gateway {
-    /// The bucket's name, once it exists and the request is authorised for it.
+    /// Checks that the bucket exists and has the expected owner, and returns its name.
     async fn existing(
         &self,
         extensions: &Extensions,

@@ -1,6 +1,6 @@
 //! The documents of a bucket's configuration: CORS, tagging, lifecycle, encryption, replication, request payment (see
-//! `auth::requester_pays`), website and accelerate. Website and accelerate are stored but have no effect. All but
-//! encryption are stored as S3's XML.
+//! `auth::requester_pays`), website and accelerate. Website and accelerate are stored but have no effect. Every
+//! document except the encryption configuration is stored in S3's XML format.
 //!
 //! Invariants: a document is stored only if S3 would accept it; a read of an absent document returns the same default
 //! or error as in S3.
@@ -224,7 +224,8 @@ pub(crate) fn checked_tagging(tagging: dto::Tagging) -> S3Result<dto::Tagging> {
     Ok(tagging)
 }
 
-/// S3's replication rules are accepted because every bucket is replicated anyway, as its replica code requires.
+/// Validates an S3 replication configuration. The rules are accepted, but they do not control replication: every bucket
+/// is replicated as its replica code requires.
 fn checked_replication(
     row: &BucketRow,
     replication: dto::ReplicationConfiguration,

@@ -1,5 +1,5 @@
-//! Headers that a bucket adds to responses: its region, which clients also read from errors, and
-//! `x-amz-request-charged` if the requester pays.
+//! Response headers that depend on the bucket. `x-amz-bucket-region` names its region; clients also read it from error
+//! responses. `x-amz-request-charged` is set if the requester pays.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_object::{BucketRow, Objects};

@@ -1,8 +1,8 @@
-//! Lifecycle configurations: validated as in S3. A rule without an id gets a generated one.
+//! Stores and returns lifecycle configurations. They are validated as in S3. A rule without an id gets a generated one.
 //!
-//! S3 sends the minimum object size for transitions in a header, not in the document. The value is stored as an XML
-//! comment before the document, unless it has S3's default value. It must be returned, because clients poll until a
-//! response contains the value that they have set.
+//! In the S3 API, the minimum object size for transitions is in a header, not in the XML document. The value is stored
+//! as an XML comment before the document, unless it has S3's default value. It must be returned, because clients poll
+//! until a response contains the value that they have set.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLifecycleConfiguration.html>
 
@@ -30,7 +30,7 @@ const NEWER_VERSIONS_MAX: i32 = 100;
 const INFREQUENT_DAYS_MIN: i32 = 30;
 /// Most tags of one filter.
 const FILTER_TAGS_MAX: usize = 10;
-/// S3's default, and the other value that a client may set.
+/// The two settings for the minimum object size of transitions: S3's default, and the only alternative.
 const SIZE_MIN_DEFAULT: &str = "all_storage_classes_128K";
 const SIZE_MIN_OTHER: &str = "varies_by_storage_class";
 const SIZE_MIN_OTHER_COMMENT: &str = "<!--varies_by_storage_class-->";
@@ -260,7 +260,7 @@ fn positive(what: &str, days: Option<i32>) -> S3Result<()> {
     }
 }
 
-/// An id for a rule without one. It stays the same as long as the rule does.
+/// Generates an id for a rule that has none. The id is a hash of the rule, so the same rule gets the same id.
 fn made_id(rule: &dto::LifecycleRule) -> S3Result<String> {
     let lifecycle = dto::BucketLifecycleConfiguration { rules: vec![rule.clone()] };
     let mut hasher = DefaultHasher::new();

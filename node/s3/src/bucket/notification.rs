@@ -1,6 +1,7 @@
 //! Maps S3's notification configuration to the event rules of a bucket.
 //!
-//! A webhook is configured in place of a queue: `arn:meridian:sqs::NAME:webhook`. S3's test message is not sent.
+//! A webhook is configured in place of a queue: `arn:meridian:sqs::NAME:webhook`. Unlike S3, Meridian sends no test
+//! event when the configuration is set.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketNotificationConfiguration.html>
 
@@ -84,8 +85,8 @@ fn rule_of(queue: dto::QueueConfiguration) -> S3Result<EventRule> {
     Ok(rule)
 }
 
-/// Generates an id for a rule without one. It is the same when the same configuration is sent again, so that the
-/// webhook continues from the same position.
+/// Generates an id for a rule without one. The id is a hash of the rule. If a client sends the same configuration
+/// again, the rule keeps its id, and the delivery of events to the webhook continues from the same position.
 fn made_id(rule: &EventRule) -> String {
     let mut hasher = DefaultHasher::new();
     (&rule.webhook, &rule.events, &rule.prefix, &rule.suffix).hash(&mut hasher);

@@ -48,7 +48,8 @@ impl Gateway {
             let refused = error(S3ErrorCode::MalformedPolicy, "Invalid principal in policy");
             with_details(refused, [("Detail", &unknown)])
         })?;
-        // Parse the policy again, because its stored form can be longer and may exceed the size limit.
+        // Parse the policy again. The stored form has ids instead of names, so it can be longer and may exceed the size
+        // limit.
         let policy = parse(&stored)?;
         if access_block(&row)?.block_public_policy && policy.is_public() {
             return Err(access_denied());

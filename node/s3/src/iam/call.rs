@@ -18,8 +18,8 @@ pub(super) struct Call<'a> {
     pub objects: &'a Objects,
     pub form: Form,
     pub principal: &'a Principal,
-    /// The caller's long-lived key. Sessions created by this call are valid only while that key is active. `None` if
-    /// the caller's session token is from an older release.
+    /// The caller's long-lived access key. Sessions created by this call are valid only while that key is active.
+    /// `None` if the caller's session token is from an older release.
     pub source: Option<SourceKey>,
     pub caller: UserCaller,
     pub context: Context,
@@ -92,7 +92,7 @@ impl Call<'_> {
         Err(IamError::new("AccessDenied", 403, text))
     }
 
-    /// The member that the form names, if the caller may do `action` with it.
+    /// Looks up the member that the form names, and checks that the caller may perform `action` on it.
     ///
     /// # Errors
     /// `ValidationError`, `AccessDenied`, `NoSuchEntity`.
@@ -108,10 +108,9 @@ impl Call<'_> {
         found.ok_or_else(|| IamError::no_such(word, name))
     }
 
-    /// Like `named`, or the caller itself if no user is named.
+    /// Like `named`, for a user. Returns the caller's own row if the form has no `UserName`.
     ///
-    /// # Errors
-    /// As `named`.
+    /// # Errors The same errors as `named`.
     pub async fn named_or_self(&self, action: &str) -> Result<UserRow, IamError> {
         if self.form.text("UserName").is_some() {
             return self.named(MemberKind::User, action).await;
@@ -227,9 +226,9 @@ impl Call<'_> {
     }
 }
 
-/// Whether IAM calls of this caller may read and change a row. The row of an account's root user or of an administrator
-/// is accessible only to that user and to administrators, whatever the policies say. Otherwise a caller could create an
-/// access key for that user and gain all of its rights.
+/// Whether IAM calls of this caller may read and change a row. The row of an account's root user can be accessed only
+/// by that user and by administrators, whatever the policies say. The row of an administrator can be accessed only by
+/// administrators. Otherwise a caller could create an access key for such a user and gain all of its rights.
 fn reaches(caller: &UserCaller, row: &UserRow) -> bool {
     let has_all_rights = row.account() == row.profile.id || row.profile.admin;
     caller.admin || row.profile.id == caller.id || (row.account() == caller.account && !has_all_rights)
@@ -267,7 +266,7 @@ pub(super) fn described(row: &UserRow, whole: bool) -> String {
     text
 }
 
-/// The fields of a role other than its name.
+/// The XML elements that only roles have: the trust policy, the description and the maximum session duration.
 fn role_elements(row: &UserRow) -> String {
     let profile = &row.profile;
     let mut text =

@@ -1,6 +1,6 @@
 //! A posted form: `Action=CreateUser&Version=2010-05-08&UserName=ann&Tags.member.1.Key=a`.
 //!
-//! Invariants: names are unique; a form has at most `FIELDS_MAX` fields.
+//! Invariants: field names are unique; a form has at most `FIELDS_MAX` fields.
 
 use std::collections::BTreeMap;
 
@@ -41,13 +41,12 @@ impl Form {
         self.0.get(name).map(String::as_str)
     }
 
-    /// # Errors
-    /// `ValidationError` when it is absent.
+    /// # Errors `ValidationError` if the field is missing.
     pub fn required(&self, name: &str) -> Result<&str, IamError> {
         self.text(name).ok_or_else(|| IamError::invalid(name, "must not be null"))
     }
 
-    /// A name in the form: letters, digits and `+=,.@-_`.
+    /// Reads a field that contains a name. A name may contain only letters, digits and `+=,.@-_`.
     ///
     /// # Errors
     /// `ValidationError`.
@@ -63,7 +62,7 @@ impl Form {
         }
     }
 
-    /// A path; `/` if the form has none.
+    /// Reads a field that contains an IAM path. Returns `/` if the field is missing.
     ///
     /// # Errors
     /// `ValidationError`.
@@ -76,7 +75,7 @@ impl Form {
         Ok(path.to_owned())
     }
 
-    /// The members of a list, `NAME.member.1` and so on.
+    /// Reads a list. Its items are in the fields `NAME.member.1`, `NAME.member.2` and so on.
     pub fn members(&self, name: &str) -> Vec<&str> {
         (1..).map_while(|number| self.text(&format!("{name}.member.{number}"))).collect()
     }

@@ -137,7 +137,7 @@ pub(super) fn no_such_policy(arn: &str) -> IamError {
     IamError::new("NoSuchEntity", 404, format!("Policy {arn} was not found."))
 }
 
-/// The limit for all inline policies together, in characters (IAM).
+/// The maximum total size of the inline policies of one user, group or role, in characters (IAM).
 fn inline_size_max(kind: MemberKind) -> usize {
     match kind {
         MemberKind::User => 2048,

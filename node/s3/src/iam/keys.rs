@@ -6,7 +6,8 @@ use super::call::{Call, name_of};
 use super::page::page;
 use super::response::{IamError, element, time};
 
-/// Most access keys of one user (IAM). An administrator may create more.
+/// The maximum number of access keys per user (IAM). This limit applies only to the IAM API; an administrator can
+/// create more keys with the `meridian` command.
 const KEYS_MAX: usize = 2;
 
 impl Call<'_> {

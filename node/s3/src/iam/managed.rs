@@ -1,4 +1,4 @@
-//! Managed policies: those of an account, and the built-in ones that every account has.
+//! Managed policies. An account can create its own, and every account can use the built-in ones.
 
 use meridian_object::{
     MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, MemberKind, Profile, UserChange, UserRow, managed_policy, policy_arn,
@@ -15,7 +15,7 @@ use super::versions::Versions;
 /// The creation time of built-in policies in responses.
 const MANAGED_SINCE_UNIX_MS: u64 = 1_423_242_000_000;
 
-/// A managed policy of either kind, as responses show it.
+/// A managed policy as responses show it. It is either an account's own policy or a built-in one.
 pub(super) struct PolicyDescription {
     name: String,
     id: String,
@@ -90,13 +90,14 @@ impl Call<'_> {
         Err(IamError::new("InvalidInput", 400, format!("ARN {arn} is not valid.")))
     }
 
-    /// The policy of an account with this ARN.
+    /// Finds the policy with this ARN among the policies of `account`.
     pub async fn find_policy(&self, account: &str, arn: &str) -> Result<Option<UserRow>, IamError> {
         let rows = self.objects.members(account, MemberKind::Policy).await?;
         Ok(rows.into_iter().find(|row| policy_arn(row) == arn))
     }
 
-    /// The policy of the caller's account that the form names.
+    /// Looks up the policy that the form names in the caller's account, and checks that the caller may perform `action`
+    /// on it.
     ///
     /// # Errors
     /// `AccessDenied`, `NoSuchEntity`; `AccessDenied` also for built-in policies, which can't be changed.

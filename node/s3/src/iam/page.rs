@@ -1,4 +1,4 @@
-//! Lists in pages: `MaxItems`, `Marker`, `IsTruncated`.
+//! Pagination of lists with `MaxItems`, `Marker` and `IsTruncated`.
 
 use super::form::Form;
 use super::response::{IamError, element};
@@ -6,7 +6,8 @@ use super::response::{IamError, element};
 const ITEMS_DEFAULT: usize = 100;
 const ITEMS_MAX: usize = 1000;
 
-/// One page of a list. Each item is a pair of a sort key, which is also the marker, and its XML.
+/// One page of a list. Each item consists of a sort key and its XML. The sort key of the last item on a page is the
+/// marker for the next page.
 ///
 /// # Errors
 /// `ValidationError` for a `MaxItems` outside of 1 to 1000.

@@ -1,4 +1,4 @@
-//! The XML of responses and errors, and IAM's errors by their codes.
+//! Builds the XML of IAM and STS responses, and defines their error type, `IamError`.
 //!
 //! Invariants: all text is escaped.
 
@@ -153,7 +153,7 @@ pub(super) fn time(unix_ms: u64) -> String {
     text.replace(".000Z", "Z")
 }
 
-/// A document as in IAM's responses: percent-encoded.
+/// Percent-encodes a policy document, as IAM does in its responses.
 pub(super) fn encoded_document(text: &str) -> String {
     let encode = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),

@@ -1,4 +1,5 @@
-//! Roles: identities that the principals in their trust policy can assume for a limited time.
+//! Roles. A role is an identity that can be assumed for a limited time. Its trust policy names the principals that may
+//! assume it.
 
 use meridian_object::{MemberKind, Profile, UserChange, UserRow, present};
 use meridian_policy::{DocumentKind, with_ids, with_names};
@@ -74,7 +75,8 @@ impl Call<'_> {
         self.change(&row, UserChange::Delete).await.map(|()| String::new())
     }
 
-    /// There are no instance profiles; clients list them before they delete a role.
+    /// Returns an empty list, because Meridian has no instance profiles. Clients request this list before they delete a
+    /// role.
     pub async fn list_instance_profiles(&self) -> Result<String, IamError> {
         self.named(MemberKind::Role, "iam:ListInstanceProfilesForRole").await?;
         Ok(format!("<InstanceProfiles/>{}", element("IsTruncated", "false")))

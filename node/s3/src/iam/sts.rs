@@ -1,7 +1,7 @@
 //! STS: the identity of the caller, and temporary credentials.
 //!
-//! Invariants: no session can renew itself. Only a long-lived key can get a session for its own user, and each session
-//! is valid only while the long-lived key that it derives from is active.
+//! Invariants: no session can renew itself. GetSessionToken must be signed with a long-lived access key. Every session
+//! derives from a long-lived access key, and is valid only while that key is active.
 
 use meridian_object::{ADMINISTRATOR, MemberKind, Session, SessionClaims, SessionOf, UserRow, managed_policy};
 use meridian_policy::{DocumentKind, Policy, decide_assume};
@@ -17,7 +17,7 @@ use crate::protocol::principal::Principal;
 /// Session durations, in seconds (STS).
 const SESSION_S_MIN: u32 = 900;
 const ASSUMED_S_DEFAULT: u32 = 3600;
-/// The longest duration of a session that is requested with a session's credentials.
+/// The maximum duration of a role session that is requested by another role session (role chaining).
 const CHAINED_S_MAX: u32 = 3600;
 const OWN_S_DEFAULT: u32 = 12 * 3600;
 const OWN_S_MAX: u32 = 36 * 3600;
@@ -28,7 +28,7 @@ const POLICY_SIZE_MAX: usize = 2048;
 const SESSION_NAME_LENGTH_MAX: usize = 64;
 /// Most managed policies that may restrict one session (STS).
 const POLICY_ARNS_MAX: usize = 10;
-/// Bytes of all of a session's policies, which are stored in its token.
+/// The maximum total size of a session's policies, in bytes. They are stored in the session token.
 const PACKED_SIZE_MAX: usize = 4096;
 
 impl Call<'_> {
@@ -136,7 +136,8 @@ impl Call<'_> {
         Ok(format!("<Credentials>{}</Credentials>", parts.concat()))
     }
 
-    /// A role of any account. Its trust policy decides whether the caller may assume it.
+    /// Finds a role by its ARN. The role may belong to any account, because its trust policy decides whether the caller
+    /// may assume it.
     async fn role_by_arn(&self, arn: &str) -> Result<Option<UserRow>, IamError> {
         let invalid = || IamError::invalid("roleArn", "must be the ARN of a role");
         let rest = arn.strip_prefix("arn:aws:iam::").ok_or_else(invalid)?;
@@ -204,7 +205,7 @@ pub(super) fn check_session(principal: &Principal, action: &str) -> Result<(), I
             Err(IamError::new("AccessDenied", 403, "Cannot call GetSessionToken with session credentials"))
         }
         (_, Some(_)) | ("AssumeRole" | "GetCallerIdentity", None) => Ok(()),
-        // IAM returns the same error to a session without MFA.
+        // AWS returns this error when a session that was created without MFA calls IAM.
         (_, None) => Err(IamError::unknown_key()),
     }
 }

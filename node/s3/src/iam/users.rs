@@ -11,11 +11,10 @@ impl Call<'_> {
         Ok(format!("<User>{}</User>", described(&row, true)))
     }
 
-    /// Creates the member that the form describes in the caller's account.
+    /// Creates a user, group, role or managed policy in the caller's account, as the form describes it.
     ///
-    /// # Errors
-    /// `ValidationError`, `AccessDenied`, `EntityAlreadyExists`; `NotImplemented` for a user with a permissions
-    /// boundary, which would have no effect.
+    /// # Errors `ValidationError`, `AccessDenied`, `EntityAlreadyExists`; `NotImplemented` if the form sets a
+    /// permissions boundary, because Meridian would not enforce it.
     pub async fn create(
         &self,
         kind: MemberKind,

@@ -1,7 +1,7 @@
-//! Versions of a managed policy: up to five texts, of which the default one is in force.
+//! Versions of a managed policy. A policy has up to five versions, and its default version is in force.
 //!
 //! The versions are stored in the policy's own catalog row, in the map `UserRow::policies`. (Users, groups and roles
-//! keep their inline policies in that map.) Its entries are called registers:
+//! keep their inline policies in that map.) The entries of the map are called registers. A managed policy uses these:
 //!
 //! ```text
 //! default   "3 7"           the number of the default version, and the highest number assigned so far
@@ -27,7 +27,7 @@ use super::response::{IamError, element, encoded_document, time};
 const VERSIONS_MAX: usize = 5;
 const DEFAULT: &str = "default";
 
-/// One text of a policy.
+/// One version of a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Version {
     pub document: String,
@@ -40,7 +40,8 @@ pub(super) struct Versions {
     pub default: u32,
     last: u32,
     pub known: BTreeMap<u32, Version>,
-    /// The register of each version; the default one may have none.
+    /// The name of the register that stores each version. The default version may have no register, because its
+    /// document is also in the row's profile.
     places: BTreeMap<u32, String>,
 }
 
@@ -73,7 +74,7 @@ impl Versions {
         found
     }
 
-    /// A register for one more version.
+    /// Returns the name of an unused register, for a new version.
     fn free_place(&self) -> Option<String> {
         let mut places = (0..VERSIONS_MAX).map(|place| place.to_string());
         places.find(|place| !self.places.values().any(|taken| taken == place))

@@ -15,7 +15,7 @@ use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, error_with_status, invalid_value};
 use crate::protocol::wire_values::{format_timestamp, header_text, single, url_decode};
 
-/// S3's content type of objects without one.
+/// The content type that S3 reports for an object that was stored without one.
 pub(crate) const CONTENT_TYPE_DEFAULT: &str = "binary/octet-stream";
 /// Most tags of an object (S3).
 const TAGS_MAX: usize = 10;
@@ -76,7 +76,7 @@ impl AttributeHeaders {
     /// `InvalidTag`, `InvalidArgument` for a tagging header that does not parse.
     pub fn into_attributes(self) -> S3Result<Attributes> {
         let mut user_metadata: Vec<(String, String)> = self.metadata.unwrap_or_default().into_iter().collect();
-        // The map's order is random. Sort it, so that equal metadata gives equal rows.
+        // The order of a `HashMap` is random. Sort the pairs, so that equal metadata gives equal rows.
         user_metadata.sort();
         Ok(Attributes {
             content_type: self.content_type,
@@ -99,7 +99,7 @@ impl AttributeHeaders {
     }
 }
 
-/// `aws-chunked` is the encoding of the transfer, not of the object.
+/// Removes `aws-chunked` from a `Content-Encoding` header, because it describes the transfer and not the object.
 fn stored_encoding(header: &str) -> Option<String> {
     if !header.to_ascii_lowercase().contains("aws-chunked") {
         return Some(header.to_owned());
@@ -112,7 +112,7 @@ fn stored_encoding(header: &str) -> Option<String> {
     if kept.is_empty() { None } else { Some(kept.join(",")) }
 }
 
-/// `x-amz-tagging: a=b&c=d`, URL-encoded.
+/// Parses a header such as `x-amz-tagging: a=b&c=d`. Names and values are URL-encoded.
 fn parse_tagging(header: &str) -> S3Result<Vec<(String, String)>> {
     let text = "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL query parameters without tag \
                 name duplicates.";
@@ -155,7 +155,7 @@ pub(crate) fn check_tags(tags: &[(String, String)]) -> S3Result<()> {
     Ok(())
 }
 
-/// Letters, digits and spaces of any script, and a few signs (S3).
+/// Whether a tag may contain this character. S3 allows Unicode letters, digits and spaces, and a few symbols.
 pub(crate) fn is_tag_char(char: char) -> bool {
     char.is_alphanumeric() || char.is_whitespace() || "+-=._:/@".contains(char)
 }
@@ -187,7 +187,7 @@ const STORAGE_CLASSES: [&str; 8] = [
     "GLACIER_IR",
 ];
 
-/// `None` for the default class, which responses omit.
+/// Validates a storage class. Returns `None` for the default class, which responses omit.
 fn checked_storage_class(class: String) -> S3Result<Option<String>> {
     if !STORAGE_CLASSES.contains(&class.as_str()) {
         return Err(error(s3s::S3ErrorCode::InvalidStorageClass, "The storage class you specified is not valid"));
@@ -195,10 +195,10 @@ fn checked_storage_class(class: String) -> S3Result<Option<String>> {
     Ok((class != "STANDARD").then_some(class))
 }
 
-/// The class of objects without an explicit one.
+/// The default storage class.
 pub(crate) const STANDARD: &str = "STANDARD";
 
-/// The class in listings.
+/// The storage class that listings show for an object.
 pub(crate) fn storage_class(attributes: &Attributes) -> &str {
     attributes.storage_class.as_deref().unwrap_or(STANDARD)
 }

@@ -42,8 +42,8 @@ impl Gateway {
         };
         let expected_owner = input.expected_source_bucket_owner.as_deref();
         let source = self.copy_source(&extensions, &input.copy_source, conditions, expected_owner).await?;
-        // In a bucket with default encryption, copying an object onto itself counts as a change, because the copy is
-        // encrypted (S3).
+        // An object may be copied onto itself only if the copy changes something. As in S3, this is always the case in
+        // a bucket with default encryption, because the copy is encrypted.
         let row = context_of(&extensions).and_then(|context| context.bucket());
         let encrypts = row.is_some_and(|row| row.settings.documents.contains_key(&DocumentKind::Encryption));
         let changes = input.storage_class.is_some() || headers.contains_key(REDIRECT) || is_requested(&headers);
@@ -82,7 +82,8 @@ impl Gateway {
         Ok(with_encryption(response, outcome.encryption.as_deref(), &headers))
     }
 
-    /// Reads `x-amz-copy-source` and authorises the request for its bucket.
+    /// Converts `x-amz-copy-source` to a `CopySource`. Checks that the source bucket exists and has the expected owner.
+    /// The guard has already checked the permission to read the source.
     pub(crate) async fn copy_source(
         &self,
         extensions: &Extensions,

@@ -103,7 +103,7 @@ impl Gateway {
     }
 }
 
-/// A key as the client wrote it.
+/// An object key and version id, exactly as the client sent them.
 struct Named {
     key: String,
     version: Option<String>,
@@ -120,7 +120,7 @@ impl Named {
         }
     }
 
-    /// For the access log of the bucket.
+    /// Returns the entry for this delete in the bucket's access log.
     fn logged(&self, refused: Option<&S3Error>) -> LoggedDeletion {
         let refused = refused.map(|refused| {
             let status = refused.status_code().unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -162,14 +162,14 @@ fn check_digest_given(headers: &HeaderMap) -> S3Result<()> {
     if is_given { Ok(()) } else { Err(invalid_request(text)) }
 }
 
-/// Whether a delete fails if there is no current object. It does if its condition has an ETag or `*` (S3), but not if
-/// the condition has only a size or time.
+/// Whether a delete requires that the object exists. As in S3, this is the case if the delete names no version and its
+/// condition has an ETag or `*`. A condition on only the size or the time does not require the object.
 fn wants_object(item: &DeleteItem) -> bool {
     item.version.is_none() && matches!(&item.condition, Condition::Matches(wanted) if wanted.etag.is_some())
 }
 
-/// Fails a conditional delete that found no object. This check can follow the delete, because such a delete changes
-/// nothing.
+/// Fails a conditional delete that found no object. It is safe to check this after the delete has run, because a
+/// conditional delete that finds no object changes nothing.
 ///
 /// # Errors
 /// `NoSuchKey`, also if the current version is a delete marker.

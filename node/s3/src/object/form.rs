@@ -1,11 +1,11 @@
-//! POST of an object by a browser's form: parses the form, checks its policy and signature, and stores its file like a
-//! PUT.
+//! Uploads from an HTML form in a browser (PostObject). This module parses the form, checks its policy and signature,
+//! and stores its file in the same way as a PUT.
 //!
 //! s3s supports such forms, but holds the whole file in memory, so forms bypass s3s.
 //!
 //! Invariants: policy, signature and permissions are checked before any byte of the file is stored; a file that is
-//! larger or smaller than the policy allows is not stored; a field of a form has the same meaning as the header of a
-//! PUT.
+//! larger or smaller than the policy allows is not stored; a form field has the same meaning as the corresponding
+//! header of a PUT.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/RESTObjectPOST.html>
 
@@ -47,7 +47,7 @@ use crate::protocol::wire_values::{bucket_name, object_key};
 /// Memory reserved for a form whose signature is not verified yet. It covers the fields and the current piece of the
 /// body.
 const UNSIGNED_SIZE_MAX: usize = 32 << 10;
-/// A placeholder in a form's key for the name of the uploaded file.
+/// A placeholder in the form's `key` field. It is replaced with the name of the uploaded file.
 const FILE_NAME_VARIABLE: &str = "${filename}";
 
 /// Handles the forms of one gateway.
@@ -55,7 +55,7 @@ pub(crate) struct Forms {
     pub gateway: Gateway,
     pub guard: Guard,
     pub credentials: Arc<dyn CredentialsProvider>,
-    /// Requests of one key that may run at once.
+    /// Limits the number of concurrent requests per access key.
     pub keys: Arc<KeyLimits>,
     /// Whether Signature Version 2 is accepted.
     pub signature_v2: bool,

@@ -1,4 +1,4 @@
-//! GetObject and HeadObject: the same parameters, with and without content.
+//! GetObject and HeadObject. Both take the same parameters, but HeadObject returns no body.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -42,8 +42,8 @@ const OVERRIDES: [&str; 6] = [
 /// Validates the parameters of a read, before the object is looked up.
 ///
 /// # Errors
-/// `InvalidRequest` for a part together with a range, and for response headers in an anonymous request;
-/// `InvalidArgument` for a response header that can't be set.
+/// `InvalidRequest` for `partNumber` together with `Range`, and for a `response-*` parameter that is sent anonymously
+/// or has an invalid value; `InvalidArgument` for a `response-*` parameter that is not in `OVERRIDES`.
 fn check_read(uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> S3Result<()> {
     let pairs = uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     if headers.contains_key(RANGE) && pairs.clone().any(|(name, _)| name == "partNumber") {
@@ -63,7 +63,7 @@ fn check_read(uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> S3Resu
             let refused = with_details(error(S3ErrorCode::InvalidArgument, text), [("ArgumentName", name)]);
             return Err(with_details(refused, [("ArgumentValue", &url_decode(value).unwrap_or_default())]));
         }
-        // s3s would respond 500 to a value that no header can hold.
+        // s3s would respond 500 to a value that is not valid in a header.
         if url_decode(value).is_none_or(|value| HeaderValue::from_bytes(value.as_bytes()).is_err()) {
             return Err(invalid_request(format!("invalid overridden header: {name}")));
         }
@@ -281,7 +281,7 @@ fn length(range: &Range<u64>) -> i64 {
     i64::try_from(range.end - range.start).unwrap_or(i64::MAX)
 }
 
-/// `Content-Range` for a read of a range or a part. An empty part has none.
+/// The `Content-Range` header for a read of a range or a part. The header is omitted if the part is empty.
 fn content_range(partial: bool, range: &Range<u64>, size: u64) -> Option<String> {
     (partial && range.start < range.end).then(|| format!("bytes {}-{}/{size}", range.start, range.end - 1))
 }
@@ -300,8 +300,8 @@ fn tag_count(info: &ObjectInfo) -> Option<i32> {
 }
 
 /// The checksum in the response, if the client requests it. It is the object's checksum when the whole object is sent,
-/// and a part's checksum when that part is sent. For an object with a full-object checksum, no part checksums are
-/// returned (S3), unless there is only one part.
+/// and a part's checksum when that part is sent. As in S3, a part's checksum is returned only if the object's checksum
+/// is composite, or if the object has only one part.
 pub(crate) fn requested_checksums(
     info: &ObjectInfo,
     range: &Range<u64>,

@@ -1,4 +1,4 @@
-//! GetObjectAttributes: returns only the requested attributes, and parts in pages.
+//! GetObjectAttributes: returns only the requested attributes. The list of parts is paginated.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_GetObjectAttributes.html>
 
@@ -77,7 +77,8 @@ fn wanted<'h>(given: impl Iterator<Item = &'h str>) -> S3Result<Vec<String>> {
     }
 }
 
-/// The parts of a multipart object: their number, and a page of them if the checksum is composite.
+/// Writes the number of parts of a multipart object. If the object's checksum is composite, also writes one page of the
+/// list of parts.
 fn write_parts(xml: &mut Xml, info: &ObjectInfo, marker: i32, limit: usize) {
     xml.value("PartsCount", info.parts.len());
     let Some(whole) = info.checksums.first().filter(|whole| whole.composite) else { return };

@@ -70,13 +70,13 @@ fn filter_of(rule: &dto::LifecycleRule) -> LifecycleFilter {
     }
 }
 
-/// `x-amz-expiration` of a current version: when it expires and by which rule.
+/// The `x-amz-expiration` header of a current version. It states when the version expires, and by which rule.
 pub(crate) fn expiration_header(bucket: Option<&BucketRow>, info: &ObjectInfo) -> Option<String> {
     let tags = &info.attributes.tags;
     expiration_of(bucket?, info.key.as_str(), info.size, tags, info.last_modified_unix_ms)
 }
 
-/// The same header for a version that has just been written.
+/// Like `expiration_header`, for a version that has just been written and has no `ObjectInfo`.
 pub(crate) fn expiration_of(
     bucket: &BucketRow,
     key: &str,
@@ -90,12 +90,14 @@ pub(crate) fn expiration_of(
 }
 
 impl Gateway {
-    /// `x-amz-expiration` of a new object, for writes that do not know all of its tags.
+    /// The `x-amz-expiration` header for an object that was just created by a copy or a multipart upload. Rules can
+    /// depend on tags, and these requests do not contain all of the object's tags, so the object's metadata is read
+    /// back.
     pub(crate) async fn expiration_of_new(&self, extensions: &Extensions, key: &str) -> Option<String> {
         let row = context_of(extensions)?.bucket()?;
         row.settings.document(DocumentKind::Lifecycle)?;
         let read = plain_read(row.name.clone(), key, None).ok()?;
-        // A failed read only omits the header, because the write has already succeeded.
+        // If the read fails, omit the header and return no error, because the write has already succeeded.
         let found = self.objects.head(read).boxed().await.ok()?;
         expiration_header(Some(row), &found.info)
     }

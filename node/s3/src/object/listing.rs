@@ -1,7 +1,8 @@
-//! ListObjects and ListObjectsV2: the same pages in two forms.
+//! ListObjects and ListObjectsV2. Both return the same pages, in different response formats.
 //!
-//! Invariants: a page has at most 1000 keys and prefixes together. V2's tokens are opaque. Like S3, the response
-//! repeats the request's parameters, even an empty prefix, and URL-encodes them if the client requests that.
+//! Invariants: a page has at most 1000 keys and prefixes together. The continuation tokens of ListObjectsV2 are opaque.
+//! Like S3, the response repeats the request's parameters, even an empty prefix, and URL-encodes them if the client
+//! requests that.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectsV2.html>
 
@@ -19,14 +20,14 @@ use crate::protocol::errors::{error, invalid_value};
 use crate::protocol::wire_values::{PAGE_MAX, etag, event_time, open_token, page_size, token, url_decode, url_encode};
 use crate::protocol::xml::Document;
 
-/// Requests a listing with the POSIX attributes of each object (docs/adr/0208).
+/// The request header that selects a listing with the POSIX attributes of each object (docs/adr/0208).
 const METADATA_HEADER: &str = "x-meridian-metadata";
-/// The user metadata that such a listing shows. Other metadata is omitted, because reading it needs s3:GetObject, not
-/// only the permission to list the bucket.
+/// The user metadata that a listing with `METADATA_HEADER` shows. Other metadata is omitted, because reading it needs
+/// s3:GetObject, not only the permission to list the bucket.
 const LISTED_METADATA: [&str; 7] = ["mode", "uid", "gid", "mtime", "ctime", "atime", "rdev"];
 
 impl Gateway {
-    /// S3's form of an object's owner.
+    /// The owner of an object, as S3 responses show it.
     pub(crate) fn object_owner(&self, row: &BucketRow, info: &ObjectInfo) -> dto::Owner {
         let writer = info.attributes.owner.as_deref().filter(|_| !is_enforced(row));
         owner_of(&self.objects, writer.unwrap_or(&row.owner))
@@ -134,8 +135,8 @@ impl Gateway {
 }
 
 /// Builds the listing that `METADATA_HEADER` requests. It has only the elements that the file layer (mounts) reads,
-/// plus the POSIX attributes of each object. Their values are URL-encoded, because they may contain any bytes that a
-/// header allows.
+/// plus the POSIX attributes of each object. The attribute values are URL-encoded, because they may contain any bytes
+/// that a header allows.
 fn with_metadata(encoding: Encoding, page: &ListPage) -> Document {
     Document::new("ListBucketResult", |xml| {
         xml.value("IsTruncated", page.truncated);
@@ -186,7 +187,8 @@ fn is_enforced(row: &BucketRow) -> bool {
     ownership(row).is_ok_and(|ownership| ownership.is_enforced())
 }
 
-/// A token takes precedence over `start-after`. An empty token selects the first page.
+/// The key after which the page begins. A continuation token takes precedence over `start-after`. An empty token counts
+/// as absent.
 fn start_of_page(token: Option<&str>, start_after: Option<&str>) -> S3Result<Option<String>> {
     match token {
         Some(token) if !token.is_empty() => open_token(token).map(Some),
@@ -243,7 +245,7 @@ impl Encoding {
     }
 }
 
-/// The algorithms of an object's checksums in listings.
+/// The algorithms of an object's checksums, as listings show them.
 pub(crate) fn checksum_algorithms(info: &ObjectInfo) -> Option<Vec<dto::ChecksumAlgorithm>> {
     algorithms(info.checksums.iter().map(|checksum| checksum.algorithm))
 }

@@ -1,4 +1,5 @@
-//! Object Lock: a bucket's configuration, retention and legal hold of a version.
+//! The Object Lock operations. They get and set the lock configuration of a bucket, and the retention and legal hold of
+//! a version.
 //!
 //! Whether a lock allows a change or a removal is decided when the change is applied, not here.
 //!
@@ -85,7 +86,8 @@ impl Gateway {
         check_lockable(&row)?;
         let document = context_of(&extensions).and_then(|context| context.xml());
         if document.is_some_and(|xml| String::from_utf8_lossy(xml).contains("EventHold")) {
-            // s3s drops the event hold while parsing. The rest of the request would then look like an empty retention.
+            // s3s ignores the `EventHold` element while parsing. The request would then look like an empty retention,
+            // which removes the version's retention.
             return Err(not_implemented("An event hold"));
         }
         let retention = input.retention.ok_or_else(malformed_xml)?;
@@ -182,7 +184,7 @@ pub(crate) fn legal_hold_status(attributes: &Attributes) -> Option<dto::ObjectLo
     Some(dto::ObjectLockLegalHoldStatus::from_static(name))
 }
 
-/// `x-amz-object-lock-legal-hold`
+/// Parses the value of `x-amz-object-lock-legal-hold`.
 ///
 /// # Errors
 /// `InvalidArgument` for anything but ON and OFF.
@@ -197,7 +199,7 @@ pub(crate) fn legal_hold(status: &str) -> S3Result<bool> {
 /// The retention in a write's headers.
 ///
 /// # Errors
-/// `InvalidArgument` for one header without the other, and for an unknown mode.
+/// `InvalidArgument` if only one of the mode and the retain-until date is given, or if the mode is unknown.
 pub(crate) fn retention_of_headers(mode: Option<&str>, until: Option<&dto::Timestamp>) -> S3Result<Option<Retention>> {
     match (mode, until) {
         (None, None) => Ok(None),

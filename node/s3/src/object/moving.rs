@@ -1,10 +1,11 @@
 //! RenameObject, and two kinds of CopyObject that need not copy bytes: a rename, and a change of an object's metadata
 //! in place (docs/adr/0208).
 //!
-//! Clients request such copies with a header, because a standard CopyObject must create a copy and a new version. Other
-//! S3 stores ignore the header and make a normal copy.
+//! A standard CopyObject must create a copy and a new version, so a client must select these two variants explicitly,
+//! with the header `x-meridian-move` or `x-meridian-in-place`. Other S3 stores ignore these headers and make a normal
+//! copy.
 //!
-//! Invariants: the request was authorised as a copy, and a rename also as a delete of its source.
+//! Invariants: the request was already authorised as a copy. A rename was also authorised as a delete of its source.
 
 use std::sync::Arc;
 
@@ -38,7 +39,7 @@ pub(crate) enum WithoutCopy {
 }
 
 impl WithoutCopy {
-    /// `None` for a request that needs a copy.
+    /// The operation that replaces this copy; `None` if the request needs a normal copy.
     pub(crate) fn of(copy: &CopyRequest, headers: &HeaderMap) -> Option<Self> {
         let source = &copy.source;
         let is_whole = source.version.is_none() && source.preconditions == Preconditions::default() && !copy.changes;
@@ -68,7 +69,7 @@ impl WithoutCopy {
 }
 
 impl Gateway {
-    /// RenameObject, which s3s does not know.
+    /// Handles RenameObject. The request is parsed here, because s3s does not support this operation.
     ///
     /// Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_RenameObject.html>
     pub(crate) async fn rename_object(

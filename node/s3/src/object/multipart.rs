@@ -1,4 +1,5 @@
-//! Multipart uploads: create, parts, copied parts, complete, abort.
+//! The operations of a multipart upload: CreateMultipartUpload, UploadPart, UploadPartCopy, CompleteMultipartUpload and
+//! AbortMultipartUpload.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/mpuoverview.html>
 
@@ -79,7 +80,8 @@ impl Gateway {
         request: S3Request<dto::UploadPartInput>,
     ) -> S3Result<S3Response<dto::UploadPartOutput>> {
         let S3Request { input, headers, extensions, .. } = request;
-        // A part carries only the customer's key. CreateMultipartUpload has set all other encryption parameters.
+        // The only encryption parameter of UploadPart is the customer's key (SSE-C). CreateMultipartUpload has set all
+        // other encryption parameters.
         let customer = self.sse.of(&extensions).key_alone(&headers)?;
         let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let length = body_length(input.content_length, &headers, input.body.as_ref())?;
@@ -199,7 +201,7 @@ impl Gateway {
         Ok(S3Response::new(dto::AbortMultipartUploadOutput::default()))
     }
 
-    /// The error of a failed Complete, with S3's details about the part that caused it.
+    /// The error of a failed CompleteMultipartUpload, with S3's details about the part that caused it.
     async fn refused_parts(&self, failure: ObjectError, sent: CompleteRequest, extensions: &Extensions) -> S3Error {
         let CompleteRequest { bucket, key, upload, parts, .. } = sent;
         let upload_id = upload.to_string();
@@ -220,7 +222,7 @@ impl Gateway {
     }
 }
 
-/// A part in the document of a Complete.
+/// A part that is listed in the body of a CompleteMultipartUpload request.
 #[derive(Debug, Clone, Default)]
 struct ListedPart {
     number: Option<i32>,
@@ -228,8 +230,8 @@ struct ListedPart {
     checksums: Vec<(ChecksumAlgorithm, String)>,
 }
 
-/// The parts in the document of a Complete. It is parsed here, because s3s fails on checksum algorithms that it does
-/// not know.
+/// Parses the list of parts in the body of a CompleteMultipartUpload request. The body is parsed here, because s3s
+/// fails on checksum algorithms that it does not know.
 fn listed_parts(document: &[u8]) -> DeResult<Vec<ListedPart>> {
     let mut parts = Vec::new();
     let mut xml = Deserializer::new(document);
@@ -262,7 +264,7 @@ fn listed_parts(document: &[u8]) -> DeResult<Vec<ListedPart>> {
     Ok(parts)
 }
 
-/// The parts that make the object.
+/// Validates the listed parts, and converts them to the parts from which the object is assembled.
 ///
 /// # Errors
 /// `MalformedXML` for no parts or too many, and for a part without a number or ETag.
@@ -284,13 +286,13 @@ fn choices(parts: Vec<ListedPart>) -> S3Result<Vec<ChosenPart>> {
     Ok(choices)
 }
 
-/// `x-amz-mp-object-size`
+/// Validates `x-amz-mp-object-size`, the size that the client expects the completed object to have.
 fn announced_size(size: i64) -> S3Result<u64> {
     let negative = |_| invalid_request(format!("Value for x-amz-mp-object-size header is less than zero: '{size}'"));
     u64::try_from(size).map_err(negative)
 }
 
-/// The object's URL, as the client could write it.
+/// The object's URL, with the same scheme, host and addressing style (path or virtual host) as the client's request.
 pub(crate) fn location(is_secure: bool, headers: &HeaderMap, uri: &Uri, bucket: &str, key: &str) -> String {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok());
     let host = host.or_else(|| uri.authority().map(|authority| authority.as_str())).unwrap_or_default();

@@ -72,7 +72,7 @@ impl Gateway {
         let prefix = input.prefix.unwrap_or_default();
         let delimiter = input.delimiter.filter(|delimiter| !delimiter.is_empty());
         let key_marker = input.key_marker.filter(|marker| !marker.is_empty());
-        // S3 ignores an upload marker that comes without a key.
+        // S3 ignores `upload-id-marker` if the request has no `key-marker`.
         let upload_marker = input.upload_id_marker.filter(|marker| !marker.is_empty() && key_marker.is_some());
         let after_upload = upload_marker.as_deref().map(|marker| {
             marker.parse().map_err(|_| invalid_value("upload-id-marker", marker, "Invalid uploadId marker"))

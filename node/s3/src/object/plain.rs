@@ -4,8 +4,8 @@
 //! A request with a header or parameter that changes its meaning is left to s3s. This is decided before any data is
 //! read or written.
 //!
-//! Invariants: the response is the one that s3s would write, with the same status, headers and bytes (a test of
-//! `tests/s3_objects.rs` compares both).
+//! Invariants: the response is the one that s3s would write, with the same status, headers and bytes. For GETs, a test
+//! in `tests/tests/s3_objects.rs` compares the two paths.
 
 use http::request::Parts;
 

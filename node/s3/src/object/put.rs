@@ -24,7 +24,7 @@ use crate::protocol::xml_body::content_md5;
 /// The length of an `aws-chunked` body without its frames.
 pub(crate) const DECODED_LENGTH: HeaderName = HeaderName::from_static("x-amz-decoded-content-length");
 
-/// The parameters of a PutObject, parsed from the request's head.
+/// The parameters of a PutObject, parsed from the request's URI and headers.
 struct PutParameters {
     put: PutRequest,
     encryption: RequestedEncryption,
@@ -54,7 +54,7 @@ impl Gateway {
         Ok(with_encryption(response, outcome.encryption.as_deref(), &headers))
     }
 
-    /// The parameters of a request, before any byte of its body is read.
+    /// Parses and validates the parameters of a request. No byte of the body is read yet.
     async fn put_parameters(
         &self,
         S3Request { input, method, uri, headers, extensions, .. }: S3Request<dto::PutObjectInput>,
@@ -92,7 +92,8 @@ impl Gateway {
     }
 }
 
-/// Whether an object gets a lock, by its own headers or by its bucket.
+/// Whether the new object gets an object lock, either from the request's headers or from the bucket's default
+/// retention.
 fn is_locked(attributes: &Attributes, bucket: Option<&Arc<BucketRow>>) -> bool {
     let by_default = bucket.and_then(|row| row.settings.object_lock).is_some_and(|lock| lock.default.is_some());
     by_default || attributes.retention.is_some() || attributes.legal_hold.is_some()
@@ -102,7 +103,7 @@ fn is_locked(attributes: &Attributes, bucket: Option<&Arc<BucketRow>>) -> bool {
 /// possible with HTTP chunked transfer and with HTTP/2.
 ///
 /// # Errors
-/// `MissingContentLength` (411) where there is neither a length nor a body.
+/// `MissingContentLength` (411) if there is neither a length nor a body.
 pub(crate) fn body_length(
     content_length: Option<i64>,
     headers: &HeaderMap,

@@ -1,10 +1,11 @@
 //! `x-amz-replication-status`: the progress of an object's replication, for buckets that have a replication
-//! configuration. Objects are replicated with or without such a configuration. It only selects the objects whose status
-//! is shown.
+//! configuration. Objects are replicated with or without such a configuration. The configuration only selects the
+//! objects whose status is shown.
 //!
 //! Invariants: COMPLETED means that every datacenter has the object's metadata, and that the bytes are wherever the
-//! replica code requires a copy (the object is not newer than the stable-data time). An object that was written in
-//! another datacenter is a REPLICA. Objects of buckets without copies in other datacenters have no status.
+//! replica code requires a copy. This is the case if the object is not newer than the time that `DurableEverywhere`
+//! returns (stable-data). An object that was written in another datacenter is a REPLICA. Objects of buckets without
+//! copies in other datacenters have no status.
 
 use meridian_object::{BucketRow, DocumentKind, ObjectInfo, Objects};
 use s3s::dto;

@@ -1,7 +1,8 @@
-//! RestoreObject. Objects of every class can be read at any time here, so there is nothing to restore.
+//! RestoreObject. In Meridian, objects of every storage class can be read at any time, so there is nothing to restore.
 //!
-//! Invariants: like S3, the request is refused for an object that is not in an archive class. Tools that restore whole
-//! folders rely on this error to skip such objects. For an object in an archive class, the response is 501.
+//! Invariants: the request always fails. For an object in an archive class, the response is 501. For any other object,
+//! the error is `InvalidObjectState`, as in S3. Tools that restore whole folders rely on `InvalidObjectState` to skip
+//! objects.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_RestoreObject.html>
 

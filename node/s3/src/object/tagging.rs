@@ -1,4 +1,4 @@
-//! Tags of objects, of any version.
+//! Gets, sets and deletes the tags of an object. A request can name any version of the object.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-tagging.html>
 

@@ -1,9 +1,9 @@
-//! A request's body between hyper and s3s: enforces the idle timeout, decodes `aws-chunked` frames, verifies
-//! signatures.
+//! Wraps a request's body on its way from hyper to s3s. The wrapper enforces the idle timeout, decodes `aws-chunked`
+//! frames, and verifies the signed hash or the chunk signatures.
 //!
 //! Invariants: the idle timeout counts only the time that the server waits for the client. A body that differs from the
-//! signed one ends in an error. The reason of a failure is recorded in the request's context, because s3s passes on
-//! only a text.
+//! signed one ends in an error. The reason for a failure is recorded in the request's context, because s3s passes on
+//! only the error's text.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -33,9 +33,9 @@ pub(crate) struct InboundBody<B> {
 
 /// The encoding of a body, and how it is verified.
 pub(crate) enum BodyForm {
-    /// Unchanged and unverified.
+    /// The bytes are passed on unchanged and are not verified.
     Plain,
-    /// Unchanged, and compared with this hash at its end.
+    /// The bytes are passed on unchanged. At the end of the body, their hash is compared with the expected hash.
     Hashed(PayloadHasher, PayloadHash),
     Chunked(Box<ChunkFrames>),
 }

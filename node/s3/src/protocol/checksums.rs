@@ -1,8 +1,9 @@
-//! The checksums that clients send with bodies (headers or trailers): verified while the body is read, stored and
-//! returned.
+//! The checksums that clients send with bodies, in headers or trailers. A checksum is verified while the body is read.
+//! It is then stored with the object and returned in responses.
 //!
-//! s3s supports only half of the algorithms and computes none, so they are read and written here. Values on the wire
-//! are base64; a composite one ends in `-N`, where N is the number of parts.
+//! s3s supports only half of the algorithms and computes none, so checksums are parsed and formatted here. Values on
+//! the wire are base64; a composite checksum (one that is computed from the checksums of an object's parts) ends in
+//! `-N`, where N is the number of parts.
 //!
 //! Invariants: a trailer that was announced but not sent is an error. Nothing is committed before the checksum has been
 //! compared (`BodyFinish`).
@@ -54,7 +55,7 @@ pub(crate) const SDK_ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
 const SDK_ALGORITHM_NAME: HeaderName = HeaderName::from_static(SDK_ALGORITHM);
 const TRAILER: HeaderName = HeaderName::from_static("x-amz-trailer");
 
-/// S3's name of an algorithm, `CRC32`.
+/// S3's name of an algorithm, such as `CRC32`.
 pub(crate) fn name(algorithm: ChecksumAlgorithm) -> &'static str {
     match algorithm {
         ChecksumAlgorithm::Crc32 => "CRC32",
@@ -73,7 +74,7 @@ pub(crate) fn name(algorithm: ChecksumAlgorithm) -> &'static str {
 /// Parses the name of an algorithm, ignoring case.
 ///
 /// # Errors
-/// `InvalidRequest` for one that S3 does not know.
+/// `InvalidRequest` for an algorithm that S3 does not know.
 pub(crate) fn named(text: &str) -> S3Result<ChecksumAlgorithm> {
     let found = ALGORITHMS.into_iter().find(|algorithm| name(*algorithm).eq_ignore_ascii_case(text));
     found.ok_or_else(|| {
@@ -86,8 +87,8 @@ pub(crate) fn named(text: &str) -> S3Result<ChecksumAlgorithm> {
     })
 }
 
-/// The parameters of CreateMultipartUpload: an algorithm, and whether its checksums are of the whole object or of its
-/// parts.
+/// Parses the checksum parameters of CreateMultipartUpload: the algorithm and the checksum type (`kind`). The type
+/// selects whether the object's checksum is computed from all its bytes or from the checksums of its parts.
 ///
 /// # Errors
 /// `InvalidRequest` for a checksum type without an algorithm, or a type that the algorithm does not support (S3).
@@ -112,13 +113,13 @@ pub(crate) fn upload_checksum(algorithm: Option<&str>, kind: Option<&str>) -> S3
 }
 
 /// # Errors
-/// `InvalidRequest` for a kind that S3 does not know.
+/// `InvalidRequest` for a checksum type that S3 does not know.
 pub(crate) fn is_composite(kind: &str) -> S3Result<bool> {
     let found = [true, false].into_iter().find(|composite| kind_name(*composite).eq_ignore_ascii_case(kind));
     found.ok_or_else(|| invalid_request("Value for x-amz-checksum-type header is invalid."))
 }
 
-/// S3's name of a kind of checksum.
+/// S3's name of a checksum type.
 pub(crate) fn kind_name(composite: bool) -> &'static str {
     if composite { "COMPOSITE" } else { "FULL_OBJECT" }
 }
@@ -150,16 +151,16 @@ fn length(algorithm: ChecksumAlgorithm) -> usize {
     }
 }
 
-/// A checksum as text; a composite one names the count of its `parts`.
+/// Formats a checksum as base64. A composite checksum gets the suffix `-N`, where N is `parts`.
 pub(crate) fn text(checksum: &Checksum, parts: usize) -> String {
     let value = BASE64.encode(&checksum.value);
     if checksum.composite { format!("{value}-{parts}") } else { value }
 }
 
-/// Checksums in responses.
+/// Checksums that are formatted for a response, each with its algorithm.
 pub(crate) type Texts = Vec<(ChecksumAlgorithm, String)>;
 
-/// `parts` is the number of parts of a multipart object.
+/// Formats checksums for a response. `parts` is the number of parts of a multipart object.
 pub(crate) fn texts(checksums: &[Checksum], parts: usize) -> Texts {
     checksums.iter().map(|checksum| (checksum.algorithm, text(checksum, parts))).collect()
 }
@@ -192,7 +193,7 @@ fn bad_value(algorithm: ChecksumAlgorithm) -> String {
     format!("Value for {} header is invalid.", header(algorithm))
 }
 
-/// The checksum of the whole object in a Complete's headers.
+/// The checksum of the whole object in the headers of a CompleteMultipartUpload request.
 ///
 /// # Errors
 /// `InvalidRequest` for several checksums, and for an invalid value.
@@ -205,7 +206,7 @@ pub(crate) fn of_whole_object(headers: &HeaderMap) -> S3Result<Vec<Checksum>> {
     given.into_iter().map(|(algorithm, value)| of_text(algorithm, value.to_str().unwrap_or_default())).collect()
 }
 
-/// The checksum of a part in a Complete's document.
+/// The checksum of a part in the body of a CompleteMultipartUpload request.
 ///
 /// # Errors
 /// `InvalidArgument` for an invalid value, and for several checksums, because only one of them would be verified.
@@ -222,7 +223,7 @@ pub(crate) fn of_part(given: &[(ChecksumAlgorithm, String)]) -> S3Result<Option<
     checksum.map(Some).ok_or_else(|| invalid_value("Checksum", &value(), text))
 }
 
-/// A checksum as text, with or without a count of parts.
+/// Parses a base64 checksum. If it has the suffix `-N` (the number of parts), it is composite.
 ///
 /// # Errors
 /// `InvalidRequest`.
@@ -235,19 +236,19 @@ pub(crate) fn of_text(algorithm: ChecksumAlgorithm, text: &str) -> S3Result<Chec
     Ok(Checksum { algorithm, value, composite })
 }
 
-/// The checksums that a request announces for its body.
+/// The checksum that a request announces for its body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Promised {
     pub algorithm: ChecksumAlgorithm,
-    /// `None`: its value comes in a trailer.
+    /// `None` if the value is sent in a trailer.
     pub value: Option<Vec<u8>>,
 }
 
 /// Reads the checksum that a request carries or announces.
 ///
 /// # Errors
-/// `InvalidRequest` for more than one, for bad values and for unknown headers. If these were ignored, the client would
-/// assume that they were verified.
+/// `InvalidRequest` for more than one checksum, for an invalid value and for an unknown checksum header. If such a
+/// checksum were ignored, the client would assume that it was verified.
 pub(crate) fn promised(headers: &HeaderMap) -> S3Result<Option<Promised>> {
     let mut found = Vec::new();
     for name in headers.keys() {
@@ -299,7 +300,8 @@ pub(crate) struct VerifiedBody {
     pub finish: Option<BodyFinish>,
 }
 
-/// Wraps the body of an upload; `context` has its trailers once the body has ended.
+/// Wraps the body of an upload so that the `promised` checksum is verified. A value that is sent in a trailer is read
+/// from `context` after the body has ended.
 pub(crate) fn verified(
     body: Option<StreamingBlob>,
     promised: Option<Promised>,
@@ -339,7 +341,7 @@ pub(crate) fn with_default(body: VerifiedBody) -> VerifiedBody {
     VerifiedBody { stream, finish: Some(finish) }
 }
 
-/// Computes a checksum of a body without an expected value.
+/// Computes the checksum of the bytes that a copy writes. There is no expected value to compare it with.
 pub(crate) fn computed(algorithm: ChecksumAlgorithm) -> CopyDigest {
     Box::new(move |body| computed_checksum(algorithm, body))
 }
@@ -373,7 +375,7 @@ fn finish_with(
     })
 }
 
-/// Records why a body failed.
+/// Converts a read error of the body to a `StreamError`, and records its cause in the context.
 fn broken(error: &StdError, context: Option<&RequestContext>) -> StreamError {
     let text = error.to_string();
     let fault = error.downcast_ref::<BrokenBody>().map(|broken| broken.0.clone());

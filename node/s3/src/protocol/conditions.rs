@@ -1,4 +1,4 @@
-//! Conditions and ranges, from their headers to the types of `meridian-object`.
+//! Converts conditional headers and range headers to the types of `meridian-object`.
 //!
 //! A read ignores a range or date that can't be parsed, as in S3 and RFC 9110 §13.1.3 and §14.2. s3s would refuse such
 //! a request, so these headers are parsed here.
@@ -22,7 +22,7 @@ pub(crate) struct ReadConditions {
 }
 
 impl ReadConditions {
-    /// S3 ignores an `If-Modified-Since` in the future.
+    /// Converts the headers to preconditions. As in S3, an `If-Modified-Since` later than `now_unix_ms` is ignored.
     pub fn at(self, now_unix_ms: u64) -> Preconditions {
         let modified_since = self.if_modified_since.as_ref().map(unix_ms);
         Preconditions {
@@ -64,7 +64,7 @@ pub(crate) fn write_condition(
     }
 }
 
-/// The ETag of a condition that s3s does not parse.
+/// Parses an ETag condition from the header `name`. This is for headers that s3s does not parse.
 ///
 /// # Errors
 /// `InvalidRequest` for a repeated header, `InvalidArgument` for a value that is neither an ETag nor `*`.
@@ -84,7 +84,7 @@ pub(crate) fn range_of(headers: &HeaderMap) -> S3Result<Option<RangeSpec>> {
     Ok(text.and_then(|text| Range::parse(text).ok()).map(range_spec))
 }
 
-/// The date of a read's condition.
+/// Parses the date in a conditional header of a read. An invalid date counts as absent.
 ///
 /// # Errors
 /// `InvalidRequest` for a repeated header.
@@ -100,7 +100,7 @@ fn range_spec(range: Range) -> RangeSpec {
     }
 }
 
-/// `x-amz-copy-source-range`, which must name both ends (S3).
+/// Parses `x-amz-copy-source-range`. As in S3, it must give both the first and the last byte offset.
 ///
 /// # Errors
 /// `InvalidArgument` for any other form.

@@ -25,7 +25,7 @@ use crate::protocol::target::Target;
 /// Why a request's body could not be read to its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BodyFault {
-    /// No byte for longer than the limit.
+    /// The client sent no byte for longer than the idle timeout.
     Idle,
     /// Fewer bytes than announced, or no terminal chunk.
     Incomplete,
@@ -65,13 +65,14 @@ pub(crate) struct RequestContext {
     pub secure: bool,
     /// Records what the request reads and writes.
     trace: OnceLock<RequestTrace>,
-    /// The request's position in a distributed trace, of this gateway or of the client.
+    /// The request's position in a distributed trace. It is this gateway's span if the request is sampled here, and
+    /// otherwise the span that the client sent.
     trace_parent: OnceLock<TraceParent>,
     /// The XML body, for decisions that depend on it.
     xml: OnceLock<Bytes>,
     /// The bucket that the request is authorised for.
     bucket: OnceLock<Arc<BucketRow>>,
-    /// The positions of the keys in a DeleteObjects that may not be deleted.
+    /// For DeleteObjects: the positions, in the request's list, of the keys that the sender may not delete.
     denied: OnceLock<HashSet<usize>>,
     /// The header name of the precondition that failed.
     condition: OnceLock<&'static str>,
@@ -79,13 +80,13 @@ pub(crate) struct RequestContext {
     place: OnceLock<Arc<KeyPermit>>,
     /// The connection of the request.
     pub connection: Connection,
-    /// The request's slot among the requests whose sender is not known yet, if it has one.
+    /// The request's slot in the concurrency limit for requests that are not authenticated yet, if it has such a slot.
     unauthenticated: OnceLock<Place>,
     /// The trailers of an `aws-chunked` body.
     trailers: OnceLock<Trailers>,
     body_fault: OnceLock<BodyFault>,
     body_ended: AtomicBool,
-    /// Set for a bucket with an access log.
+    /// The request's fields for the bucket's access log. It is set only if the bucket has such a log.
     logged: OnceLock<LoggedHead>,
     /// The keys of a DeleteObjects, for the bucket's access log.
     deletions: OnceLock<Vec<LoggedDeletion>>,
@@ -93,8 +94,8 @@ pub(crate) struct RequestContext {
     charged: AtomicBool,
     /// Notified once an operation that may take long has begun.
     working: Notify,
-    /// The datacenter whose writes the client has already seen (by its causal token), but this datacenter has not
-    /// received yet.
+    /// Set if the client's causal token shows that the client has seen writes that have not arrived here yet. The value
+    /// is the datacenter that accepted those writes.
     behind: OnceLock<DatacenterId>,
     /// The error of the operation. It is stored here, because s3s would keep only its code and message.
     failure: Mutex<Option<S3Error>>,
@@ -172,7 +173,7 @@ impl RequestContext {
         let _ = self.trace_parent.set(parent);
     }
 
-    /// 32 hex digits, for logs and error messages.
+    /// The id of the distributed trace as 32 hex digits, for logs and error messages.
     pub fn trace_id(&self) -> Option<String> {
         self.trace_parent().map(|parent| parent.context.trace_id())
     }
@@ -202,7 +203,8 @@ impl RequestContext {
         self.charged.store(true, Ordering::Relaxed);
     }
 
-    /// Signals that the request is authorised and read, and that its result may take long (`keep_alive`).
+    /// Signals that the request is authorised and read, and that the operation may take long. `server::keep_alive` may
+    /// then begin the response before the result is known.
     pub fn set_working(&self) {
         self.working.notify_one();
     }
@@ -250,8 +252,9 @@ impl RequestContext {
         self.place.get()
     }
 
-    /// Acquires a slot among the running requests of a key whose signature was verified. Returns false if no slot is
-    /// free.
+    /// Acquires a slot in the concurrency limit of an access key, after the request's signature was verified. Returns
+    /// false if the access key has no free slot, or if the port's remaining connection slots are reserved for
+    /// administrators.
     pub fn take_place(&self, limits: &Arc<KeyLimits>, access_key: &str, is_admin: bool) -> bool {
         if !self.connection.authenticated(is_admin) {
             return false;
@@ -264,7 +267,7 @@ impl RequestContext {
         true
     }
 
-    /// Stores the request's slot among the requests whose sender is not known.
+    /// Stores the request's slot in the concurrency limit for requests that are not authenticated yet.
     pub fn set_unauthenticated(&self, place: Place) {
         let _ = self.unauthenticated.set(place);
     }
@@ -318,12 +321,12 @@ impl RequestContext {
     }
 }
 
-/// The context that `respond` gave the request.
+/// The context that `server::respond` attached to the request.
 pub(crate) fn context_of(extensions: &Extensions) -> Option<&Arc<RequestContext>> {
     extensions.get::<Arc<RequestContext>>()
 }
 
-/// Signals that an operation that may take long begins.
+/// Signals the start of an operation that may take long.
 pub(crate) fn set_working(extensions: &Extensions) {
     if let Some(context) = context_of(extensions) {
         context.set_working();

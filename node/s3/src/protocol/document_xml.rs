@@ -8,7 +8,7 @@ use s3s::{S3Result, dto};
 use crate::protocol::errors::{internal_error, malformed_xml};
 
 /// # Errors
-/// `InternalError` for a value that has no XML form: a bug.
+/// `InternalError` if the value can't be serialised as XML, which indicates a bug.
 pub(crate) fn to_text<T: Serialize>(value: &T) -> S3Result<String> {
     let mut bytes = Vec::new();
     let written = value.serialize(&mut Serializer::new(&mut bytes));
@@ -22,8 +22,8 @@ pub(crate) fn from_text<T: for<'xml> Deserialize<'xml>>(text: &str) -> S3Result<
     T::deserialize(&mut Deserializer::new(text.as_bytes())).map_err(|_| malformed_xml())
 }
 
-/// Reads the `Tags` element of a document in which s3s ignores it, such as the body of CreateBucket. `None` if there is
-/// no such element.
+/// Reads the `Tags` element of an XML request body; `None` if there is no such element. This is needed for requests in
+/// which s3s ignores the element, such as CreateBucket.
 ///
 /// # Errors
 /// `MalformedXML`.

@@ -24,7 +24,8 @@ pub(crate) fn details_of(error: &S3Error) -> &[(&'static str, String)] {
     details.map_or(&[], |details| &details.0)
 }
 
-/// S3's error for a parameter that s3s can't parse; `message` is the message of s3s.
+/// Rewrites the error for a parameter that s3s can't parse, so that it has S3's message and details. `message` is the
+/// original message from s3s.
 pub(crate) fn in_words_of_s3(mut failure: S3Error, message: String) -> S3Error {
     let rest = message.strip_prefix("invalid query: ").or_else(|| message.strip_prefix("invalid header: "));
     let Some((name, value)) = rest.and_then(|rest| rest.split_once(": ")) else {

@@ -1,4 +1,5 @@
-//! The response to a request that failed: S3's document with its code, message, details, resource and ids.
+//! Builds the response to a failed request. The body is S3's XML error document, which contains the error code, the
+//! message, further details, the resource and the request's ids.
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};

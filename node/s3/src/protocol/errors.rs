@@ -26,7 +26,7 @@ pub(crate) fn error_with_status(code: &'static str, status: StatusCode, message:
 }
 
 /// `InvalidArgument` for the header or parameter `name`. A `reason` that begins with a capital letter is used as the
-/// whole message; any other is prefixed with `name`.
+/// whole message; any other `reason` is prefixed with `name`.
 pub(crate) fn invalid_argument(name: &str, reason: &str) -> S3Error {
     let is_sentence = reason.starts_with(|first: char| first.is_ascii_uppercase());
     let message = if is_sentence { reason.to_owned() } else { format!("{name}: {reason}") };
@@ -42,7 +42,7 @@ pub(crate) fn invalid_request(message: impl Into<String>) -> S3Error {
     error(S3ErrorCode::InvalidRequest, message)
 }
 
-/// A signature of a kind that is not accepted here.
+/// The error for a signature scheme that this gateway does not accept.
 pub(crate) fn mechanism_not_offered() -> S3Error {
     invalid_request("The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256.")
 }
@@ -56,12 +56,12 @@ pub(crate) fn malformed_xml() -> S3Error {
     error(S3ErrorCode::MalformedXML, text)
 }
 
-/// A feature of S3 that this gateway does not have, by its S3 name.
+/// The error for an S3 feature that this gateway does not implement. `what` is the feature's name in S3.
 pub(crate) fn not_implemented(what: &str) -> S3Error {
     error(S3ErrorCode::NotImplemented, format!("{what} is not implemented here"))
 }
 
-/// A header that has no meaning for this operation.
+/// The error for a header, or a value of it, that this operation does not support.
 pub(crate) fn header_not_implemented(name: &str) -> S3Error {
     let text = "A header you provided implies functionality that is not implemented";
     with_details(error(S3ErrorCode::NotImplemented, text), [("Header", name)])
@@ -108,7 +108,8 @@ pub(crate) fn name_error(name: &NameError) -> S3Error {
     }
 }
 
-/// 409, like S3 outside of us-east-1.
+/// The error for creating a bucket that the sender already owns. The status is 409, as in all S3 regions except
+/// us-east-1.
 pub(crate) fn already_owned() -> S3Error {
     error(S3ErrorCode::BucketAlreadyOwnedByYou, "Your previous request to create the named bucket succeeded.")
 }

@@ -11,7 +11,7 @@ use meridian_object::{BucketRow, DocumentKind};
 use crate::protocol::operation::query_value;
 use crate::protocol::signature_fields::{SCHEME_V2, scheme_of};
 
-/// Longest text from a client in a line, in bytes.
+/// The maximum length, in bytes, of a client-supplied text in a log line.
 const TEXT_LENGTH_MAX: usize = 1024;
 
 /// The fields of a request's head that the access log needs, kept until the response is known.
@@ -29,7 +29,7 @@ pub(crate) struct LoggedHead {
 }
 
 impl LoggedHead {
-    /// `is_signed`: the request itself is signed, not a form in its body.
+    /// `is_signed` is true if the request itself is signed. It is false if only a browser form in its body is signed.
     pub fn of(uri: &Uri, headers: &HeaderMap, is_signed: bool) -> Self {
         let header = |name: HeaderName| quotable(headers.get(name).and_then(|value| value.to_str().ok()));
         let referer = headers.get(REFERER).and_then(|value| value.to_str().ok()).map(without_secrets);
@@ -51,7 +51,7 @@ impl LoggedHead {
     }
 }
 
-/// The result for one key of a DeleteObjects, which has a line of its own.
+/// The result for one key of a DeleteObjects request. Each key gets its own log line.
 #[derive(Debug)]
 pub(crate) struct LoggedDeletion {
     pub key: String,
@@ -64,7 +64,8 @@ pub(crate) fn is_logged(row: &BucketRow) -> bool {
     row.settings.documents.contains_key(&DocumentKind::Logging)
 }
 
-/// An address without the secrets in its query. A page opened by a presigned URL sends that URL as its referer.
+/// Redacts the secrets in the query of a URL. The `Referer` header needs this too, because a page that was opened by a
+/// presigned URL sends that URL as its referer.
 fn without_secrets(url: &str) -> String {
     url.split_once('?').map_or_else(|| url.to_owned(), |(path, query)| format!("{path}?{}", redacted(query)))
 }

@@ -1,6 +1,7 @@
 //! Converts failures of the object layer and of request bodies to S3's errors, with code, status and headers.
 //!
-//! Invariants: 503 always has `Retry-After`; damaged storage is reported as `InternalError`, its details go to the log.
+//! Invariants: 503 always has `Retry-After`; damaged storage is reported as `InternalError`, and the details are
+//! written only to the log.
 
 use http::header::{ALLOW, CONTENT_RANGE, ETAG, LAST_MODIFIED, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -29,7 +30,8 @@ const BUCKET_FENCED_S: u32 = 2;
 /// `Retry-After` of a read by a client that has seen writes that this datacenter has not received yet.
 const SESSION_BEHIND_S: u32 = 2;
 
-/// A failed operation. `context` has the reason if the request's body failed.
+/// Converts the failure of an operation to an S3 error. If the request's body could not be read, the cause is taken
+/// from `context`.
 pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext>) -> S3Error {
     use S3ErrorCode as Code;
     match failure {
@@ -200,7 +202,8 @@ pub(crate) fn fault_error(fault: &BodyFault) -> S3Error {
 }
 
 trait KnownCode {
-    /// A code that is given by name gets S3's status for it, 400 if it is unknown.
+    /// Sets the HTTP status of an error whose code was given as a string. A known S3 code gets its usual status, and an
+    /// unknown code gets 400.
     fn with_known_code(self) -> Self;
 }
 

@@ -3,8 +3,8 @@
 //! If a resource does not support the method, S3 returns 405, even to an unauthenticated sender. s3s would ignore the
 //! sub-resource instead: `PUT /bucket?location` would create the bucket, and `DELETE /bucket?acl` would delete it.
 //!
-//! Invariants: routing does not depend on whether a bucket or key exists. `routes_agree_with_s3s` compares this table
-//! with the routing of s3s, which parses the same request after it was authorised.
+//! Invariants: routing does not depend on whether a bucket or key exists. The test `routes_agree_with_s3s` compares the
+//! tables in this file with the routing of s3s, which parses the same request after it was authorised.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_Operations_Amazon_Simple_Storage_Service.html>
 
@@ -67,7 +67,7 @@ operations! {
 use Operation as Op;
 
 impl Operation {
-    /// Whether it is about an object, and not about a bucket or the account.
+    /// Whether the operation acts on an object, and not on a bucket or the account.
     pub fn is_about_objects(self) -> bool {
         let of_parameters = OF_OBJECTS.iter().flat_map(|(_, methods)| *methods);
         OBJECT.iter().chain(of_parameters).any(|(_, operation)| *operation == self)
@@ -192,7 +192,8 @@ const OF_BUCKETS: &[(&str, Methods)] = &[
     ("list-type", &[("GET", Op::ListObjectsV2), ("HEAD", Op::HeadBucket)]),
 ];
 
-/// Sub-resources of objects. `versionId` and `partNumber` alone name no operation.
+/// Sub-resources of objects. `versionId` and `partNumber` are not listed, because they do not select an operation by
+/// themselves.
 const OF_OBJECTS: &[(&str, Methods)] = &[
     ("attributes", &[("GET", Op::GetObjectAttributes)]),
     ("acl", &[("GET", Op::GetObjectAcl), ("PUT", Op::PutObjectAcl)]),
@@ -215,13 +216,15 @@ const OF_OBJECTS: &[(&str, Methods)] = &[
     ),
 ];
 
-/// Sub-resources of buckets that clients may request for a key; S3 has a special error for them.
+/// Sub-resources that exist only for buckets, each with the error message that S3 returns if a GET requests it for an
+/// object.
 const NOT_OF_OBJECTS: [(&str, &str); 2] = [
     ("uploads", "Key is not expected for the GET method ?uploads subresource"),
     ("versions", "There is no such thing as the ?versions sub-resource for a key"),
 ];
 
-/// Sub-resources that are not offered. s3s would treat such a request as one for the bucket or object itself.
+/// Sub-resources that Meridian does not support. s3s would ignore them, and apply the request to the bucket or object
+/// itself.
 pub(crate) const NOT_OFFERED: [&str; 6] = [
     "abac",
     "annotation",
@@ -235,8 +238,8 @@ impl Operation {
     /// The operation of a request. `query` has its parameters, still encoded.
     ///
     /// # Errors
-    /// `MethodNotAllowed` with the allowed methods; `InvalidRequest` for a GET of `NOT_OF_OBJECTS`;
-    /// `PreconditionFailed` for a POST to a bucket if the request is not a form.
+    /// `MethodNotAllowed` with the allowed methods; `InvalidRequest` for a GET of an object with a sub-resource in
+    /// `NOT_OF_OBJECTS`; `PreconditionFailed` for a POST to a bucket if the request is not a form.
     pub fn of(method: &Method, resource: Resource, query: &str) -> S3Result<Self> {
         let (own, sub): (Methods, &[(&str, Methods)]) = match resource {
             Resource::Service => (SERVICE, &[]),
@@ -273,8 +276,8 @@ impl Operation {
         })
     }
 
-    /// The operation once the headers are known, including those of a presigned URL. A copy is identified by its source
-    /// header.
+    /// Refines the operation by the request's headers: a PutObject or UploadPart with `x-amz-copy-source` is a copy.
+    /// `headers` must include the headers that a presigned URL carries in its query.
     pub fn with_headers(self, headers: &HeaderMap) -> Self {
         match self {
             Op::PutObject if headers.contains_key("x-amz-copy-source") => Op::CopyObject,
@@ -423,8 +426,9 @@ mod tests {
                     let request = request.body(Body::empty()).unwrap();
                     let Ok(operation) = of(method, resource, &query) else { continue };
                     let operation = operation.with_headers(request.headers());
-                    // If the query has another sub-resource too, s3s routes by that one instead of these list
-                    // operations. The difference is harmless, because such a request is refused after authorisation.
+                    // Skip the operations that list a bucket's configurations. If the query also has another
+                    // sub-resource, s3s routes by the other one. The difference is harmless, because such a request is
+                    // refused after authorisation.
                     let is_list = operation.name().starts_with("ListBucket") && operation != Op::ListBuckets;
                     // s3s does not know RenameObject, and is not called for it.
                     let is_own = operation == Op::RenameObject;

@@ -15,7 +15,8 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// The canonical id of the account that owns the resources that the sender creates; stored as the owner of buckets.
+    /// The canonical id of the sender's account. This account owns the resources that the sender creates, so the id is
+    /// stored as the owner of new buckets.
     pub fn owner(&self) -> &str {
         &self.identity.account
     }
@@ -31,12 +32,13 @@ impl Principal {
     }
 }
 
-/// The limits of a session, in addition to the permissions of its user or role.
+/// The restrictions of a session (temporary credentials). They apply in addition to the permissions of its user or
+/// role.
 #[derive(Debug, Clone)]
 pub struct SessionLimits {
     /// The session policy; `None` if there is none.
     pub policy: Option<Arc<str>>,
-    /// The long-lived key that the session derives from. The session is valid only while this key is active. `None` in
-    /// tokens of older releases.
+    /// The long-lived access key that the session derives from. The session is valid only while this key is active.
+    /// `None` in tokens of older releases.
     pub source: Option<SourceKey>,
 }

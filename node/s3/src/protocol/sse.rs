@@ -1,9 +1,10 @@
 //! Server-side encryption: parses the headers of requests, and writes those of responses.
 //!
-//! A customer's key (SSE-C) comes over TLS, or over plain HTTP if the configuration declares the network safe.
+//! A customer's key (SSE-C) is accepted over TLS. Over plain HTTP, it is accepted only if the configuration declares
+//! the network safe (`customer_keys_over_http`).
 //!
-//! Invariants: a customer's key is in no error, log or response; requested encryption is applied or refused, never
-//! ignored.
+//! Invariants: a customer's key never appears in an error, log or response; requested encryption is applied or refused,
+//! never ignored.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/serv-side-encryption.html>
 
@@ -39,7 +40,7 @@ const SOURCE_MD5: HeaderName = HeaderName::from_static("x-amz-copy-source-server
 
 const AES256: &str = "AES256";
 const KMS: &str = "aws:kms";
-/// Longest id of a key, in bytes (KMS).
+/// The maximum length of a KMS key id, in bytes.
 const KEY_ID_LENGTH_MAX: usize = 2048;
 /// Longest encryption context, in bytes of base64.
 const CONTEXT_LENGTH_MAX: usize = 4096;
@@ -57,7 +58,7 @@ impl Sse {
         self.over(context_of(extensions).is_some_and(|context| context.secure))
     }
 
-    /// For a request over TLS (`secure`) or plain HTTP.
+    /// The settings for a request that came over TLS (`secure` is true) or over plain HTTP.
     pub fn over(self, secure: bool) -> Self {
         Self { takes_customer_keys: self.takes_customer_keys || secure }
     }
@@ -65,7 +66,8 @@ impl Sse {
     /// The encryption that a write requests.
     ///
     /// # Errors
-    /// `InvalidArgument`, `InvalidEncryptionAlgorithmError`, `InvalidRequest` over plain HTTP.
+    /// `InvalidArgument`, `InvalidEncryptionAlgorithmError`, `InvalidRequest` for a customer's key over plain HTTP,
+    /// unless that is allowed.
     pub fn requested_encryption(self, headers: &HeaderMap) -> S3Result<RequestedEncryption> {
         if !headers.keys().any(|name| name.as_str().starts_with(SSE.as_str())) {
             // No encryption is requested, because all headers that are read below have this prefix.
@@ -119,7 +121,7 @@ impl Sse {
     /// The customer's key (SSE-C) of a read or a part upload. These requests must have no other encryption headers.
     ///
     /// # Errors
-    /// Those of `requested_encryption`; `InvalidArgument` for headers that belong to a write.
+    /// Those of `requested_encryption`; `InvalidArgument` for any other encryption header.
     pub fn key_alone(self, headers: &HeaderMap) -> S3Result<Option<CustomerKey>> {
         for name in [SSE, KMS_KEY_ID, KMS_CONTEXT, BUCKET_KEY] {
             if headers.contains_key(&name) {
@@ -163,7 +165,8 @@ impl Sse {
     }
 }
 
-/// Whether a request has headers about encryption, so that a copy of an object onto itself changes something.
+/// Whether a request has any encryption header. With such a header, a copy of an object onto itself counts as a change
+/// and is allowed.
 pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with(PREFIX))
 }

@@ -1,7 +1,7 @@
 //! The target of a request, from its host and path: a bucket, an object in it, or the service itself.
 //!
-//! Only subdomains of configured domains name a bucket. Every other host means path style, so that an address or an
-//! unknown alias is never mistaken for a bucket.
+//! Only subdomains of configured domains name a bucket. With any other host, the bucket is taken from the path (path
+//! style), so that an IP address or an unknown alias is never mistaken for a bucket.
 
 use std::borrow::Cow;
 
@@ -20,15 +20,15 @@ use crate::protocol::wire_values::url_decode;
 #[derive(Debug, Clone)]
 pub(crate) struct Domains(Vec<String>);
 
-/// The resource of one request, in the request's own spelling.
+/// The bucket and key that one request names. The names are not validated until `check` is called.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Target {
     bucket: Option<String>,
-    /// Decoded; empty for a bucket.
+    /// The percent-decoded key. It is empty if the request names no object.
     key: String,
     /// The bucket is part of the host.
     pub is_virtual_host: bool,
-    /// The path is not UTF-8, and is kept undecoded.
+    /// The path could not be percent-decoded to UTF-8, so it is kept undecoded.
     is_unreadable: bool,
 }
 

@@ -26,13 +26,13 @@ pub(crate) fn version_text(version: Option<impl Display>) -> Option<String> {
     version.map(|version| version.to_string())
 }
 
-/// The version id in the response to a PUT or a Complete: the null version of a bucket with suspended versioning is
-/// omitted (S3).
+/// The version id in the response to PutObject or CompleteMultipartUpload. As in S3, it is omitted for the null
+/// version, which is written while versioning is suspended.
 pub(crate) fn written_version(version: Option<VersionId>) -> Option<String> {
     version_text(version.filter(|version| *version != VersionId::Null))
 }
 
-/// A read of an object's metadata without conditions.
+/// Builds the request for a read of a whole object or its metadata, without conditions.
 pub(crate) fn plain_read(bucket: BucketName, key: &str, version: Option<&str>) -> S3Result<GetRequest> {
     let (key, version) = (object_key(key)?, version_id(version)?);
     Ok(GetRequest { bucket, key, version, range: None, part_number: None, preconditions: Default::default() })

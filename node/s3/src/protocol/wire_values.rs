@@ -40,12 +40,12 @@ pub(crate) fn timestamp(unix_ms: u64) -> Timestamp {
     Timestamp::from(UNIX_EPOCH + Duration::from_millis(unix_ms))
 }
 
-/// A time in documents: to the second, like `Last-Modified` (S3).
+/// A time for an XML response. As in S3, it is truncated to whole seconds, like the `Last-Modified` header.
 pub(crate) fn event_time(unix_ms: u64) -> Timestamp {
     timestamp(unix_ms - unix_ms % 1000)
 }
 
-/// `Sun, 30 Aug 2015 12:36:00 GMT`
+/// Formats a time as an HTTP date, such as `Sun, 30 Aug 2015 12:36:00 GMT`
 pub(crate) fn http_date(unix_ms: u64) -> String {
     format_timestamp(&timestamp(unix_ms), TimestampFormat::HttpDate).unwrap_or_default()
 }
@@ -87,7 +87,7 @@ pub(crate) fn part_number(value: i32) -> S3Result<u16> {
     valid.ok_or_else(|| invalid_value("partNumber", &value.to_string(), text))
 }
 
-/// Makes `text` opaque, so that clients do not build such tokens themselves.
+/// Encodes `text` as an opaque continuation token, so that clients do not build such tokens themselves.
 pub(crate) fn token(text: &str) -> String {
     let mut bytes = vec![TOKEN_VERSION];
     bytes.extend_from_slice(text.as_bytes());
@@ -104,7 +104,7 @@ pub(crate) fn open_token(token: &str) -> S3Result<String> {
     }
 }
 
-/// `encoding-type=url`: all but unreserved characters and the slash are percent-encoded.
+/// Percent-encodes a text. Unreserved characters and the slash are left unchanged.
 pub(crate) fn url_encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -116,7 +116,8 @@ pub(crate) fn url_encode(text: &str) -> String {
     encoded
 }
 
-/// The key that a RenameObject renames. Clients name it alone or after its bucket, with or without a leading slash.
+/// The source key of a RenameObject, from the header `x-amz-rename-source`. The value is `KEY` or `BUCKET/KEY`, with or
+/// without a leading slash. If it begins with the name of this bucket and a slash, that prefix is removed.
 ///
 /// # Errors
 /// `InvalidArgument` if the header is missing or is not a valid key.
@@ -158,7 +159,7 @@ pub(crate) fn url_decode(text: &str) -> Option<String> {
 /// The value of a header that may appear once. An empty one counts as absent.
 ///
 /// # Errors
-/// `InvalidRequest`.
+/// `InvalidRequest` if the header is repeated.
 pub(crate) fn single<'h>(headers: &'h HeaderMap, name: &HeaderName) -> S3Result<Option<&'h HeaderValue>> {
     let mut values = headers.get_all(name).iter();
     match (values.next(), values.next()) {

@@ -1,6 +1,6 @@
-//! Writes the XML documents that s3s can't write: those with newer checksums, interleaved versions and delete markers,
-//! S3's namespace, or control characters. An operation adds its `Document` to its response, and `codec` sends it as the
-//! body.
+//! Writes the XML documents that s3s can't write. These are documents that contain newer checksum algorithms,
+//! interleave versions with delete markers, need S3's namespace, or contain control characters. An operation adds its
+//! `Document` to its response, and `codec` sends it as the body.
 //!
 //! Invariants: the client's XML parser reads every text back unchanged. Control characters are written as character
 //! references, because a parser would turn a carriage return into a line feed.
@@ -50,7 +50,7 @@ impl Document {
         Self::new(root, |xml| xml.content(content))
     }
 
-    /// The response with this body; `output` has the values of its headers.
+    /// Builds a response with this document as its body. s3s writes the response headers from `output`.
     pub fn with<T>(self, output: T) -> S3Response<T> {
         let mut response = S3Response::new(output);
         response.extensions.insert(self);
@@ -91,7 +91,7 @@ impl Xml {
         self.element(name, |xml| xml.content(content));
     }
 
-    /// The output of s3s for the content of an element.
+    /// Appends the content of an element, as serialised by s3s.
     fn content(&mut self, content: &impl SerializeContent) {
         let mut written = Vec::new();
         let result = content.serialize_content(&mut Serializer::new(&mut written));

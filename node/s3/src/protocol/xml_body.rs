@@ -27,14 +27,15 @@ use crate::protocol::context::{BodyFault, RequestContext};
 use crate::protocol::errors::{error, invalid_request, malformed_xml, slow_down};
 use crate::protocol::object_errors::fault_error;
 
-/// The unit of the budget.
+/// The number of bytes that one semaphore permit of the memory budget represents.
 const BUDGET_UNIT_BYTES: usize = 1024;
 /// How long a request waits for memory before its response is `SlowDown`.
 const BUDGET_WAIT: Duration = Duration::from_secs(5);
 
 /// The SHA-256 hash of a body without bytes.
 const HASH_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-/// Administrators have an additional reserve, whose size is the shared budget divided by this number.
+/// Administrators have an additional reserve, whose size is the shared budget divided by this number. The reserve is
+/// always large enough for one body of the maximum size.
 const RESERVED_PART: usize = 8;
 
 /// Memory for XML bodies, shared by all authenticated requests of a gateway.
@@ -55,7 +56,8 @@ impl XmlBudget {
         Self { units: Arc::new(Semaphore::new(units)), reserved: Arc::new(Semaphore::new(reserved)), body_size_max }
     }
 
-    /// Reserves memory for a body of `length` announced bytes; administrators have a reserve.
+    /// Reserves memory for a body of `length` announced bytes. If the shared budget is exhausted, administrators use
+    /// their own reserve.
     ///
     /// # Errors
     /// `MaxMessageLengthExceeded`, `SlowDown`.
@@ -72,7 +74,8 @@ impl XmlBudget {
         }
     }
 
-    /// Reads a body whose sender is not known yet, within the memory limit of its request's slot.
+    /// Reads the body of a request that is not authenticated yet. Its bytes count against the memory limit for
+    /// unauthenticated requests.
     ///
     /// # Errors
     /// `MaxMessageLengthExceeded`, `SlowDown`, and those of `read_document`.
@@ -99,18 +102,19 @@ impl XmlBudget {
     }
 }
 
-/// A document that is read only after the signature of the request's head was verified, so that only authenticated
-/// senders take memory for one.
+/// An XML request body that has not been read yet. It is read only after the request's signature was checked, so that
+/// only authenticated senders use the shared memory budget.
 pub(crate) struct UnreadDocument {
     pub length: u64,
-    /// Headers about the body.
+    /// The request headers that contain the body's digests.
     pub headers: HeaderMap,
     pub body: InboundBody<RequestBody>,
     pub budget: XmlBudget,
 }
 
 impl UnreadDocument {
-    /// The document; its memory is reserved as long as the permit is held.
+    /// Reads the body. Its memory stays reserved while the returned permit is held. An anonymous request gets no
+    /// permit, because it does not use the shared budget.
     ///
     /// # Errors
     /// Those of `XmlBudget::room` and `read_document`.
@@ -199,7 +203,7 @@ pub(crate) fn check_digests(headers: &HeaderMap, bytes: &[u8]) -> S3Result<()> {
     Ok(())
 }
 
-/// `Content-MD5`: base64 of 16 bytes.
+/// Parses `Content-MD5`, which must be the base64 encoding of 16 bytes.
 ///
 /// # Errors
 /// `InvalidDigest` for anything else.

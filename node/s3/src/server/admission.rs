@@ -1,5 +1,6 @@
 //! Checks a request before any of it is used. The headers must be within their limits, and the signature must have a
-//! supported form and cover everything that can change the request's meaning. The form of the body is checked too.
+//! supported form and cover everything that can change the request's meaning. The encoding and the announced length of
+//! the body are checked too.
 //!
 //! `authentication` verifies the signature itself.
 //!
@@ -42,7 +43,7 @@ const QUERY_ERROR: &str = "AuthorizationQueryParametersError";
 const CREDENTIAL_FORM: &str =
     "the Credential is mal-formed; expecting \"<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/aws4_request\".";
 
-/// The checks of one gateway.
+/// The admission checks of one gateway, with their limits.
 pub(crate) struct Admission {
     limits: GatewayLimits,
     /// Whether Signature Version 2 is accepted.
@@ -118,11 +119,12 @@ impl Admission {
         }
     }
 
-    /// The body of an upload, decoded, and verified by its hash or those of its chunks.
+    /// Creates the body of an upload. The body is decoded while it is read, and is verified against its signed hash or
+    /// its chunk signatures.
     ///
     /// # Errors
-    /// `MissingContentLength` (411) for an `aws-chunked` body without a decoded length. Also for a body with a signed
-    /// hash but no length: a client that has hashed the body knows its length.
+    /// `MissingContentLength` (411) for an `aws-chunked` body without a decoded length. The same error is returned for
+    /// a body with a signed hash but no length, because a client that has hashed the body knows its length.
     fn upload(
         &self,
         parts: &Parts,
@@ -151,8 +153,8 @@ impl Admission {
     }
 
     /// Reads a body that is needed to verify the request's signature, as in IAM, STS and S3 Control. The sender is
-    /// known only afterwards. Memory in the budget for documents is reserved only once the body is complete, so that
-    /// slow clients hold none of it.
+    /// known only afterwards. Memory in the shared XML budget is reserved only once the body is complete, so that slow
+    /// clients hold none of it.
     ///
     /// # Errors
     /// The error response.
@@ -236,7 +238,7 @@ fn refuse_copy_source(parts: &Parts) -> S3Result<()> {
     Err(invalid_value("x-amz-copy-source", source.to_str().unwrap_or_default(), text))
 }
 
-/// The form of an upload's body.
+/// Determines from the headers how an upload's body is encoded and verified.
 fn form_of(parts: &Parts, chunks: Option<ChunkVerifier>) -> S3Result<BodyForm> {
     let claim = parts.headers.get(PAYLOAD_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let Some(chunked) = Chunked::parse(claim) else {
@@ -254,7 +256,7 @@ fn form_of(parts: &Parts, chunks: Option<ChunkVerifier>) -> S3Result<BodyForm> {
     Ok(BodyForm::Chunked(Box::new(frames)))
 }
 
-/// Whether a body is in signed or unsigned chunks of S3.
+/// Whether a body uses the `aws-chunked` encoding, with or without chunk signatures.
 fn is_chunked(parts: &Parts) -> bool {
     parts.headers.get(PAYLOAD_HEADER).is_some_and(|value| value.as_bytes().starts_with(b"STREAMING-"))
 }
@@ -277,7 +279,8 @@ fn is_disguised(name: &str) -> bool {
 }
 
 /// # Errors
-/// `MissingContentLength` (411): memory for an XML body is reserved before it is read.
+/// `MissingContentLength` (411) if the request has no valid `Content-Length`, or has `Transfer-Encoding`. The length is
+/// required, because memory for an XML body is reserved before the body is read.
 fn announced_length(parts: &Parts) -> S3Result<u64> {
     let length = parts.headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
     match length {
@@ -354,7 +357,8 @@ fn check_signature_form(parts: &Parts, signature_v2: bool) -> S3Result<()> {
             // A missing `X-Amz-SignedHeaders` is reported later, by `check_scope`.
             let Some(signed) = value("X-Amz-SignedHeaders") else { return Ok(()) };
             let signed = signed.replace("%3B", ";").replace("%3b", ";");
-            // A URL is presigned before its body is known, so the header may come with the request.
+            // A URL is presigned before its body is known, so the request may send `x-amz-content-sha256` without
+            // signing it.
             check_signed(parts, &signed, &[PAYLOAD_HEADER])
         }
         // The request is anonymous. Authorisation (`guard`) decides later whether it is allowed.

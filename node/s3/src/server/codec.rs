@@ -1,12 +1,13 @@
-//! s3s as a codec: it parses the parameters of an authorised operation, and writes the response's headers.
+//! Uses the library s3s as a codec. s3s parses the parameters of an authorised operation, and writes the response's
+//! headers.
 //!
-//! s3s receives the request without its signature, which it would try to verify, and without the headers that
-//! operations read themselves, because it refuses some values that S3 accepts. The operation receives the original
-//! headers and URI. If s3s can't write the body of a response, the operation returns it as a `Document`. Errors bypass
-//! s3s, because it would write only their code and message.
+//! The signature is removed from the request that s3s receives, because s3s would try to verify it. The headers that
+//! operations read themselves are removed too, because s3s refuses some values that S3 accepts. The operation receives
+//! the original headers and URI. If s3s can't write the body of a response, the operation returns it as a `Document`.
+//! Errors bypass s3s, because it would write only their code and message.
 //!
-//! Invariants: nothing is called without `Authorized`, and only the authorised operation runs, whatever operation s3s
-//! finds in the request.
+//! Invariants: an operation can be called only with an `Authorized` value. If s3s routes the request to another
+//! operation than the authorised one, the request is refused.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -72,7 +73,7 @@ impl Codec {
     /// Runs the operation of an authorised request.
     ///
     /// # Errors
-    /// Those of the operation, and of parameters that can't be read.
+    /// The error of the operation, or the error for a parameter that s3s can't parse.
     pub async fn call(
         &self,
         authorized: &Authorized,
@@ -178,7 +179,7 @@ fn headers_for_s3s(headers: &HeaderMap) -> HeaderMap {
     read
 }
 
-/// The error of s3s for a request that it could not parse.
+/// Converts the response that s3s wrote for a request that it could not parse back into an error.
 fn failure_of(response: &Response<Body>) -> S3Error {
     let document = response.body().bytes().unwrap_or_default();
     let (mut code, mut message) = (String::new(), None);

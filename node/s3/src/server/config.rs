@@ -30,7 +30,7 @@ pub struct S3Config {
     /// TLS for clients; without it the port uses plain HTTP.
     pub tls: Option<Arc<ClientTls>>,
     pub counts: Arc<ListenerCounts>,
-    /// Responds to requests that belong to other datacenters; without it they are refused.
+    /// Forwards the requests that another datacenter must handle. If it is `None`, such requests are refused.
     pub forward: Option<Arc<dyn Forward>>,
     /// Receives the requests that other datacenters forward.
     pub door: ForwardedRequests,
@@ -40,7 +40,7 @@ pub struct S3Config {
     pub key_limits: Arc<KeyLimits>,
     /// The limits for requests whose sender is not known yet.
     pub unauthenticated: Arc<Places>,
-    /// How long lines of buckets' access logs wait until they are written.
+    /// How long the lines of a bucket's access log are buffered before they are written.
     pub bucket_logs_interval: Duration,
     /// Records the spans of sampled requests.
     pub tracer: Tracer,
@@ -69,33 +69,34 @@ impl S3Config {
     }
 }
 
-/// Limits of one gateway. Beyond each of them a client gets `SlowDown` or is disconnected; no resource grows without
-/// bound.
+/// Limits of one gateway. A client that exceeds a limit gets an error such as `SlowDown`, or is disconnected. No
+/// resource grows without bound.
 #[derive(Debug, Clone)]
 pub struct GatewayLimits {
-    /// Connections open at once; the next one gets 503 and is closed.
+    /// The maximum number of open connections. A further connection gets 503 and is closed.
     pub connections_max: usize,
-    /// TLS handshakes in progress at once.
+    /// The maximum number of concurrent TLS handshakes.
     pub handshakes_max: usize,
-    /// From a connection's start to the end of its handshake.
+    /// The time limit from the start of a connection to the end of its TLS handshake.
     pub handshake_timeout: Duration,
-    /// Streams of one HTTP/2 connection.
+    /// The maximum number of concurrent streams on one HTTP/2 connection.
     pub streams_per_connection_max: u32,
-    /// Time limit for receiving a request's headers, from when the server begins to wait for the request; also how long
-    /// an idle connection is kept.
+    /// The time limit for receiving a request's headers. It starts when the server begins to wait for the request, so
+    /// it also limits how long an idle connection is kept.
     pub header_timeout: Duration,
     /// The longest pause within a request's body.
     pub body_idle_timeout: Duration,
-    /// The longest time that a client may accept no byte of a response.
+    /// The longest time for which a client may stop reading a response.
     pub write_stall_timeout: Duration,
-    /// Names and values of one request's headers, in bytes (S3: 8 KiB).
+    /// The maximum total size of the header names and values of one request, in bytes (S3: 8 KiB).
     pub headers_size_max: usize,
-    /// Bytes of one XML body. The default is enough for 10,000 parts with checksums, or 1,000 escaped keys.
+    /// The maximum size of one XML body, in bytes. The default is enough for 10,000 parts with checksums, or 1,000
+    /// escaped keys.
     pub xml_body_size_max: usize,
-    /// Bytes of all XML bodies that are held at once.
+    /// The maximum total size of the XML bodies that are in memory at the same time, in bytes.
     pub xml_bodies_size_max: usize,
-    /// How long a copy or a Complete may run before its response begins, and the interval between the keep-alive spaces
-    /// that are sent after that.
+    /// How long a copy or a CompleteMultipartUpload may run before its response begins. After that, a space character
+    /// is sent at this interval to keep the connection alive until the result is known.
     pub keep_alive_interval: Duration,
     /// How long running requests may continue after a shutdown begins.
     pub shutdown_timeout: Duration,

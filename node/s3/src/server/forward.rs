@@ -2,14 +2,15 @@
 //!
 //! - requests about an upload that was begun there (upload-has-one-datacenter);
 //! - writes to a bucket that has its home there (home-takes-all-writes);
-//! - reads by a client whose earlier writes there have not arrived here yet (session-waits-for-token).
+//! - reads by a client whose earlier writes there have not arrived here yet (session-waits-for-token);
+//! - all requests, while this datacenter is still copying the metadata of the others.
 //!
 //! This datacenter only authenticates the sender. It refuses a request with an invalid signature, and an anonymous
 //! request that the bucket's ACLs and policies here do not allow. The S3 gateway of the other datacenter decides
-//! everything else. It receives the request through `ForwardedRequests`, not through a port.
+//! everything else. That gateway receives the request through `ForwardedRequests`, not through its S3 port.
 //!
-//! The response to a write waits, within a limit, until this datacenter has applied what the other one has written, so
-//! that the client reads its own writes here (read-your-write-anywhere).
+//! The response to a write waits, for a limited time, until this datacenter has applied what the other one has written,
+//! so that the client reads its own writes here (read-your-write-anywhere).
 //!
 //! Invariants: a forwarded request is never forwarded again; a request that can't be parsed is handled here and gets
 //! its usual error.
@@ -63,7 +64,7 @@ pub trait Forward: Send + Sync + 'static {
         client: Option<Peer>,
     ) -> Result<Response<ForwardBody>, RemoteError>;
 
-    /// Waits, within a limit, until this datacenter has applied what `origin` has written at these log positions.
+    /// Waits, for a limited time, until this datacenter has applied what `origin` has written at these log positions.
     async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces);
 }
 
@@ -74,7 +75,7 @@ pub(crate) enum Why {
     Upload,
     /// Its bucket's home is there (home-takes-all-writes).
     Home,
-    /// Writes that its session has seen there have not arrived here (session-waits-for-token).
+    /// The client has seen writes of that datacenter that have not arrived here yet (session-waits-for-token).
     Session,
     /// This datacenter does not have all objects yet.
     Incomplete,
@@ -101,15 +102,15 @@ impl Why {
     }
 }
 
-/// Marks a request from another datacenter, and a response from another datacenter.
+/// An extension that marks a request or a response that came from another datacenter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Forwarded;
 
 /// Responds to one request of a client.
 type Respond = Box<dyn Fn(Request<RequestBody>, Option<Peer>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// Passes requests to the S3 gateway that did not arrive at the S3 port: those of other datacenters and of the console.
-/// It works once `serve` has opened it.
+/// The entry point into the S3 gateway for requests that do not arrive at the S3 port. They come from other datacenters
+/// or from the console. It handles requests only after `serve` has called `open`.
 #[derive(Clone, Default)]
 pub struct ForwardedRequests(Arc<OnceLock<Respond>>);
 
@@ -126,7 +127,7 @@ impl ForwardedRequests {
         Some(response.map(BodyExt::boxed_unsync))
     }
 
-    /// Responds to an S3 request that a client sent to another port of this node; `None` while it starts.
+    /// Responds to an S3 request that a client sent to another port of this node; `None` while this node starts.
     pub async fn respond_to_client(&self, request: Request<RequestBody>, peer: Peer) -> Option<Response<ForwardBody>> {
         let response = self.0.get()?(request, Some(peer)).await;
         Some(response.map(BodyExt::boxed_unsync))
@@ -152,12 +153,12 @@ fn upload_of(uri: &Uri) -> Option<UploadId> {
     pairs.find(|(name, _)| *name == UPLOAD_ID)?.1.parse().ok()
 }
 
-/// The head of a read, as a request for another datacenter.
+/// Builds a request without a body, to forward a read to another datacenter.
 pub(crate) fn bodiless(parts: Parts) -> Request<ForwardBody> {
     Request::from_parts(parts, Body::empty().boxed_unsync())
 }
 
-/// A request whose body is streamed.
+/// Builds a request that streams the client's body to another datacenter.
 pub(crate) fn streaming(parts: Parts, body: RequestBody) -> Request<ForwardBody> {
     Request::from_parts(parts, body.map_err(StdError::from).boxed_unsync())
 }
@@ -195,7 +196,7 @@ pub(crate) async fn forwarded(
             body
         }
         // The header is missing if the response began before its result was known, or comes from an older release. In
-        // that case, do the waiting at the end of the body.
+        // that case, wait at the end of the response body instead.
         None => {
             let forward = Arc::clone(forward);
             let applied = async move { forward.await_written(to, WrittenPlaces::Many).await };

@@ -1,9 +1,9 @@
-//! Writes to a bucket that has its home in another datacenter are forwarded there (home-takes-all-writes), like
-//! requests about uploads that were begun elsewhere.
+//! Writes to a bucket that has its home in another datacenter are forwarded there (home-takes-all-writes). They are
+//! forwarded in the same way as requests about a multipart upload that was begun in another datacenter.
 //!
-//! The method alone identifies a write: all changes of a bucket, its objects or its configuration are a PUT, POST or
-//! DELETE. The creation of a bucket is handled here, and requests about uploads have their own rule
-//! (upload-has-one-datacenter).
+//! A write is recognised by its method: every change of a bucket, its objects or its configuration is a PUT, POST or
+//! DELETE. Three kinds of writes are not forwarded to the home. The creation of a bucket and browser forms are handled
+//! in the local datacenter. Requests about an existing upload have their own rule (upload-has-one-datacenter).
 //!
 //! Invariants: a request from another datacenter is never forwarded again. This node's catalog only decides where a
 //! request goes. The index partition that applies the write decides whether it is accepted.
@@ -16,7 +16,7 @@ use crate::object::form::is_form;
 use crate::protocol::subresources::names_subresource;
 use crate::server::forward::{Forward, Forwarded, names_upload};
 
-/// The other datacenter that handles this write.
+/// Returns the bucket's home if the request is a write that must be forwarded there.
 pub(crate) fn home_elsewhere<B>(
     forward: &dyn Forward,
     objects: &Objects,

@@ -1,9 +1,10 @@
-//! Responses that begin before their result is known. A copy, or the completion of an object with thousands of parts,
-//! can take longer than clients and proxies wait for a response. So the head is sent after a while as 200, then a space
-//! at each interval, and finally the document. If the operation fails after that, the document is the error. S3 does
-//! the same, and the SDKs check for it.
+//! Responses that begin before their result is known. Copying an object, or completing an upload with thousands of
+//! parts, can take longer than clients and proxies wait for a response. So after `keep_alive_interval`, the gateway
+//! sends the response head with status 200. It then sends one space per interval, and finally the XML document with the
+//! result. If the operation fails after the head was sent, the status remains 200 and the document describes the error.
+//! S3 does the same, and the SDKs check for such errors.
 //!
-//! Invariants: no head is sent before the request was authorised and its document was read
+//! Invariants: no early head is sent before the request was authorised and its body was read
 //! (`RequestContext::set_working`). If the client disconnects, the work is cancelled, as for any other request. The
 //! client gets one well-formed document.
 //!
@@ -33,7 +34,7 @@ const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 type Pending = BoxFuture<'static, Response<Body>>;
 
 impl Responder {
-    /// Sends the head early when the result takes long.
+    /// Responds to a request. If the operation runs longer than `keep_alive_interval`, the head is sent early.
     pub(crate) async fn respond_in_time(
         self: &Arc<Self>,
         request: Request<RequestBody>,
@@ -65,8 +66,7 @@ impl Responder {
 
 /// Waits for the response until its operation has run for `interval`.
 ///
-/// # Errors
-/// The unfinished response.
+/// # Errors Returns the pending response if it is not ready by then.
 async fn in_time(
     mut response: Pending,
     context: &RequestContext,
@@ -97,7 +97,7 @@ fn late_document(response: Pending, interval: Duration) -> Body {
     Body::http_body_unsync(StreamBody::new(declaration.chain(rest).map_ok(Frame::data)))
 }
 
-/// A response's document without its declaration.
+/// Returns the XML body of a response without the XML declaration, which was already sent.
 async fn document(response: Response<Body>) -> Result<Bytes, StdError> {
     let whole = BodyExt::collect(response.into_body()).await?.to_bytes();
     let start = whole.windows(2).position(|pair| pair == b"?>").map_or(0, |end| end + 2);

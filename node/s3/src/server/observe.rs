@@ -1,4 +1,5 @@
-//! The report that the gateway gives to metrics about each request, once the headers of its response are ready.
+//! The report about each request, from which metrics are computed. The gateway creates it when the response headers are
+//! ready.
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ pub struct RequestReport<'a> {
     pub operation: &'a str,
     /// HTTP status of the response.
     pub status: u16,
-    /// From the end of the request's headers to the headers of the response.
+    /// The time from receiving the request headers until the response headers are ready.
     pub latency: Duration,
-    /// Bytes announced by the request, if known.
+    /// The `Content-Length` of the request, if it has one.
     pub request_bytes: Option<u64>,
-    /// Bytes announced by the response, if known.
+    /// The `Content-Length` of the response, if it has one.
     pub response_bytes: Option<u64>,
 }

@@ -1,8 +1,8 @@
-//! `x-meridian-ack: remote` at this gateway: the response to a write waits for other datacenters
+//! Implements the header `x-meridian-ack: remote` for S3. With it, the response to a write waits for other datacenters
 //! (remote-ack-needs-bytes).
 //!
-//! Invariants: only successful writes wait; after the time limit the response is an error that names the stored write
-//! by its ETag and version.
+//! Invariants: only successful writes wait. If the wait times out, the response is an error. The write remains stored,
+//! and the error response contains its ETag and version id.
 
 use http::header::ETAG;
 use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
@@ -40,7 +40,7 @@ pub(crate) async fn acknowledged(
     response: Response<Body>,
     context: &RequestContext,
 ) -> S3Result<Response<Body>> {
-    // The response to a successful form may be a redirect.
+    // A successful upload from a browser form may respond with a redirect, so 303 counts as a success too.
     if !response.status().is_success() && response.status() != StatusCode::SEE_OTHER {
         return Ok(response);
     }

@@ -1,8 +1,8 @@
-//! Takes one request from hyper to its response: assigns its id, runs the steps that lead to its operation, and adds
-//! the headers that all responses have.
+//! Handles one request that hyper has received: assigns its id, runs the steps that lead to its operation, and adds the
+//! headers that all responses have.
 //!
 //! A request is parsed (`target`, `admission`), verified (`authentication`), routed to an `Operation`, authorised
-//! (`access`) and executed, each once. `codec` parses its parameters and writes the response with s3s.
+//! (`access`) and executed. Each step runs once. `codec` uses s3s to parse the parameters and to write the response.
 //!
 //! Invariants: every request gets a response with its id. A panic becomes a 500 and a log entry, never a lost
 //! connection. If the client may still send an unread body, the response has `Connection: close`. The access log has
@@ -53,7 +53,8 @@ use crate::server::unauthenticated::is_proven_by_head;
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-request-id");
 /// S3's extended request id, for support cases. Here it equals the request id.
 const HOST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-id-2");
-/// The causal token of the response, for a session that continues in another region (session-waits-for-token).
+/// The causal token of the response. A client sends it to another datacenter, which then waits until it has the writes
+/// that this response reflects (session-waits-for-token).
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-meridian-token");
 
 /// The position of the request in a distributed trace (W3C).
@@ -69,21 +70,21 @@ pub(crate) struct Responder {
     pub access: Access,
     pub codec: Codec,
     pub ids: RequestIds,
-    /// Requests whose sender is not known yet.
+    /// The slots for requests whose sender is not authenticated yet.
     pub unauthenticated: Arc<Places>,
-    /// How long a copy or a Complete may run before its response begins.
+    /// How long copying an object or completing an upload may take before the response head is sent early.
     pub keep_alive_interval: Duration,
     pub observer: Option<Arc<dyn RequestObserver>>,
     /// Whether the listener writes a line for each request.
     pub has_access_log: bool,
-    /// Responds to requests that belong to other datacenters.
+    /// Forwards requests that another datacenter must handle.
     pub forward: Option<Arc<dyn Forward>>,
     pub tracer: Tracer,
-    /// `None` in tests whose operations are a map in memory.
+    /// `None` in tests that implement the operations with an in-memory map.
     pub store: Option<Store>,
 }
 
-/// The parts of a gateway that use `Objects`, other than the operations of S3's REST API.
+/// The handlers that use `Objects` directly, without going through s3s.
 pub(crate) struct Store {
     /// Handles most GETs and PUTs without s3s.
     pub gateway: Gateway,
@@ -91,7 +92,7 @@ pub(crate) struct Store {
     pub iam: Iam,
     /// Handles S3 Control requests for a bucket's tags, which Terraform sends.
     pub control: ControlTags,
-    /// Handles the forms of browsers, which s3s would hold in memory.
+    /// Handles uploads from browser forms. s3s is not used for them, because it would hold the whole form in memory.
     pub forms: Forms,
     /// The access logs of buckets.
     pub logs: Arc<BucketLogs>,
@@ -112,7 +113,7 @@ impl Responder {
         }
     }
 
-    /// The response once its result is known.
+    /// Runs the request to its end and returns the response. Unlike `respond_in_time`, it never sends the head early.
     pub(crate) async fn respond_whole(
         &self,
         request: Request<RequestBody>,
@@ -142,7 +143,8 @@ impl Responder {
         };
         let is_forwarded = outcome.as_ref().is_ok_and(|it| it.extensions().get::<Forwarded>().is_some());
         let mut response = outcome.unwrap_or_else(|failure| error_response(&failure, &method, uri.path(), context));
-        // The response of another datacenter has these headers already, with the request id that its logs use.
+        // The response to a forwarded request already has these headers. They are kept, because they contain the
+        // request id that the other datacenter has logged.
         if !is_forwarded {
             add_ids(response.headers_mut(), context);
             if let Some(objects) = self.objects() {
@@ -193,8 +195,8 @@ impl Responder {
         response
     }
 
-    /// The span of a sampled request. If this gateway does not sample the request, the client's trace id is still
-    /// recorded for the access log.
+    /// Begins the trace span of a request, if the request is sampled. If this gateway does not sample the request, the
+    /// client's trace id is still recorded for the access log.
     fn begin_span(&self, headers: &HeaderMap, method: &Method, context: &RequestContext) -> Span {
         let client = headers.get(TRACEPARENT_HEADER).and_then(|value| value.to_str().ok()?.parse::<TraceParent>().ok());
         let mut span = self.tracer.request("S3 request", client);
@@ -206,7 +208,7 @@ impl Responder {
         span
     }
 
-    /// `run`, with an internal error for a panic.
+    /// Calls `run`, and converts a panic into an internal error.
     async fn run_or_catch(
         &self,
         request: Request<RequestBody>,
@@ -223,7 +225,7 @@ impl Responder {
         })
     }
 
-    /// Adds the headers of the bucket's CORS rules for a page of another origin.
+    /// For a cross-origin request, adds the response headers that the bucket's CORS rules define.
     pub(crate) async fn add_cross_origin(
         &self,
         cross_origin: Option<CrossOrigin>,
@@ -286,7 +288,8 @@ impl Responder {
         }
     }
 
-    /// Requests of S3 Control, IAM and STS, and the forms of browsers, whose senders are known only from their bodies.
+    /// Handles S3 Control, IAM and STS requests, and browser forms. Their signatures can be verified only with the
+    /// body.
     async fn run_other_protocol(
         &self,
         store: &Store,
@@ -313,7 +316,7 @@ impl Responder {
         store.forms.post(&parts, context.target.bucket().unwrap_or_default(), body, context).await
     }
 
-    /// An operation of S3's REST API.
+    /// Verifies, authorises and runs an operation of S3's REST API.
     async fn run_operation(
         &self,
         mut parts: Parts,
@@ -359,8 +362,8 @@ impl Responder {
             _ => {}
         }
         let body = match context.xml() {
-            // The operation parses the list of parts itself, because s3s does not support every checksum in it. So s3s
-            // gets only an empty document.
+            // The operation parses the list of parts itself, because s3s does not support every checksum algorithm that
+            // the list can contain. So s3s gets only an empty document.
             Some(_) if authorized.operation() == Operation::CompleteMultipartUpload => {
                 Body::from(Bytes::from_static(b"<CompleteMultipartUpload/>"))
             }
@@ -420,8 +423,8 @@ impl Responder {
         forwarded(forward, to, Why::Session, bodiless(parts), context).await.ok()
     }
 
-    /// The data that the listener needs with the response: the access key's slot, and the fields of the access log if
-    /// there is one.
+    /// Builds the note that the listener receives with the response. It holds the request's slot in the concurrency
+    /// limit of its access key. If there is an access log, it also contains the fields of the log line.
     pub(crate) fn note_of(&self, context: &RequestContext, response: &mut Response<Body>) -> AccessNote {
         let error_code = response.extensions_mut().remove::<ErrorCode>().map(|ErrorCode(code)| code);
         let place = context.place();
@@ -429,7 +432,7 @@ impl Responder {
         if !self.has_access_log {
             return AccessNote { error_code, held, ..AccessNote::default() };
         }
-        // The response of another datacenter has the request id that its logs use.
+        // For a forwarded request, log the id from the response, so that both datacenters log the same id.
         let id = response.headers().get(REQUEST_ID_HEADER).and_then(|id| id.to_str().ok()).unwrap_or(&context.id);
         AccessNote {
             request_id: id.to_owned(),
@@ -471,7 +474,7 @@ impl Responder {
     }
 }
 
-/// Labels a request's span with its result. Keys are left out, because they may be secret.
+/// Labels a request's span with its result. Object keys are left out, because they may be secret.
 fn end_span(span: &mut Span, context: &RequestContext, status: StatusCode) {
     if span.is_on() {
         span.set_text("meridian.operation", context.operation());
@@ -484,7 +487,7 @@ fn end_span(span: &mut Span, context: &RequestContext, status: StatusCode) {
     }
 }
 
-/// Whether a request copies bytes or completes an upload.
+/// Whether a request copies an object or a part, or completes an upload.
 fn may_take_long<B>(request: &Request<B>) -> bool {
     let (uri, headers) = (request.uri(), request.headers());
     let in_query = || uri.query().is_some_and(|query| query.to_ascii_lowercase().contains(COPY_SOURCE));

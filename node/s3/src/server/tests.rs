@@ -1,5 +1,5 @@
-//! The gateway from the socket to an operation and back: signatures, bodies, framing, limits, panics, shutdown. The
-//! operations are a map in memory, so that only the gateway is tested.
+//! Tests of the gateway over a real socket: signatures, bodies, framing, limits, panics, shutdown. The operations are
+//! implemented with an in-memory map, so that only the gateway is tested.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ mod signatures;
 const ACCESS: &str = "AKTEST";
 const SECRET: &str = "secret";
 
-/// Objects in memory; deleting one panics.
+/// Stores objects in memory. `delete_object` panics on purpose.
 #[derive(Default)]
 struct Fake(Mutex<HashMap<String, Vec<u8>>>);
 
@@ -147,7 +147,7 @@ impl Server {
         Client(TcpStream::connect(self.address).await.unwrap())
     }
 
-    /// One request on a connection of its own.
+    /// Sends one request on a new connection.
     async fn send(&self, request: Vec<u8>) -> ServerResponse {
         self.connect().await.send(request).await
     }
@@ -210,7 +210,8 @@ fn now_unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64
 }
 
-/// A signed head and its payload. `claim` replaces the payload's hash.
+/// Builds a signed request with `payload` as its body. If `claim` is set, it is sent and signed as
+/// `x-amz-content-sha256` instead of the payload's hash.
 struct Signed {
     secret: &'static str,
     unix_ms: u64,
@@ -247,8 +248,8 @@ impl Signed {
     }
 }
 
-/// Signs again with a payload claim that is not a hash, such as those of streaming uploads. It implements the published
-/// algorithm independently.
+/// Signs the request again with an `x-amz-content-sha256` value that is not a hash, as streaming uploads do. This
+/// function implements the published algorithm without `meridian_sigv4`.
 fn resign(parts: &mut http::request::Parts, claim: &str, credentials: &Credentials) {
     use s3s::crypto::Checksum as _;
     let hash = |bytes: &[u8]| hex::encode(s3s::crypto::Sha256::checksum(bytes));
@@ -345,7 +346,7 @@ async fn a_body_other_than_the_signed_one_is_refused() {
     server.stop().await;
 }
 
-/// One chunk with all the data, as some SDKs send it, and the checksum after it.
+/// Builds a PUT as some SDKs send it: one chunk contains all the data, and the checksum follows in a trailer.
 fn trailing(checksum: &str, framed: &str) -> Vec<u8> {
     let claim = Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER");
     let payload = framed.replace("CHECKSUM", checksum).into_bytes();

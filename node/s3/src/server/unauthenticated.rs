@@ -1,9 +1,10 @@
 //! Requests whose sender is not known yet: how they are recognised, and the limited slots that they share.
 //!
-//! Most requests have a signature in their head, which the server verifies before it waits for the body. It cannot do
-//! that for anonymous requests, and for forms, whose signature is in the body or covers it. Each of these requests
-//! acquires one of a limited number of slots (`Places`), which also limit the memory for their bodies. When all slots
-//! are in use, a new request replaces the oldest one.
+//! Most requests have a signature in their head, which the server verifies before it waits for the body. That is not
+//! possible for anonymous requests, which have no signature. It is also not possible for browser forms and for calls to
+//! IAM, STS and S3 Control, because their signature is in the body or covers the body. Each of these requests acquires
+//! one of a limited number of slots (`Places`), which also limit the memory for their bodies. When all slots are in
+//! use, a new request replaces the oldest one.
 //!
 //! Invariant: the server waits for the body of such a request only if the request has a slot.
 

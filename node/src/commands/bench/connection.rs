@@ -35,7 +35,7 @@ pub struct ServerResponse {
     pub body: Bytes,
 }
 
-/// The connections of one client, by `host:port`; all to servers of one target.
+/// The connections of one client, by `host:port`. They all lead to servers of the same benchmark target.
 pub struct Connections {
     /// The connector for `https`.
     tls: TlsConnector,
@@ -99,7 +99,8 @@ async fn speak(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> 
     Ok(sender)
 }
 
-/// The form that a server expects: the path in the request line, the host in a header.
+/// Converts a request with an absolute URI to origin form: the request line has only the path and query, and the host
+/// is in the `Host` header.
 fn in_origin_form(request: Request<Content>, authority: &str) -> Result<Request<Content>> {
     let (mut parts, body) = request.into_parts();
     if !parts.headers.contains_key(HOST) {

@@ -15,14 +15,15 @@ use meridian_sigv4::{PayloadHash, PayloadHasher};
 /// The size of the unique part at the end of each object.
 const OWN_SIZE_MAX: u64 = 64 << 10;
 
-/// A multiplicative hash of the turn number, so that consecutive turns access unrelated objects.
+/// A multiplicative hash of `turn`, the sequence number of an operation. It makes consecutive operations access
+/// unrelated objects.
 pub fn scatter(turn: u64) -> u64 {
     turn.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16
 }
 
 /// The bodies of all objects of one size.
 pub struct Contents {
-    /// The common beginning.
+    /// The prefix that all bodies share.
     front: Bytes,
     /// The hasher state after `front`.
     hasher: PayloadHasher,
@@ -91,7 +92,7 @@ fn own(number: u64, size: u64) -> Bytes {
     bytes.into()
 }
 
-/// Whether `bytes` are `own(number, size)`; compared without allocating them.
+/// Whether `bytes` equals `own(number, size)`. The comparison does not allocate a buffer for the expected bytes.
 fn is_own(bytes: &[u8], number: u64, size: u64) -> bool {
     let (mut rest, mut same) = (bytes, bytes.len() as u64 == size);
     words(number, size, |word| {

@@ -20,7 +20,7 @@ use super::content::{Content, Contents, scatter};
 use super::workload::Workload;
 
 const BUCKET: &str = "meridian-bench";
-/// Keys of one LIST page.
+/// The maximum number of keys in one page of a listing.
 const PAGE_KEYS: usize = 1000;
 /// How many of every ten operations in the mixed workload are PUTs.
 const MIXED_PUTS_OF_TEN: u64 = 3;
@@ -144,7 +144,7 @@ impl Load {
         connections.call(Request::from_parts(parts, body)).await
     }
 
-    /// The URL of a new fid, and the token to write it with, if there is one.
+    /// Requests a new fid. Returns its URL, and the token that authorises the write if the server sent one.
     async fn assign(&self, connections: &mut Connections) -> Result<(String, Option<http::HeaderValue>)> {
         let rest = self.endpoints.rest.as_ref().context("the target has no REST endpoint")?;
         let request = Request::get(format!("{rest}/dir/assign")).body(Content::default())?;
@@ -189,7 +189,7 @@ impl Client {
         }
     }
 
-    /// Returns the bytes moved and whether content was verified.
+    /// Performs one operation. Returns the number of bytes transferred, and whether the content was verified.
     async fn perform(&mut self, workload: Workload, turn: u64, number: u64) -> Result<(u64, bool)> {
         match workload {
             Workload::Put | Workload::LargePut => self.put(workload, number).await,

@@ -1,4 +1,4 @@
-//! The speed of the disk in the same run, for comparison with the server's figures.
+//! Measures the raw speed of the disk during a benchmark run, for comparison with the server's results.
 
 use std::fs::File;
 use std::io::Write;
@@ -17,11 +17,12 @@ const LARGE_WRITES: usize = 64;
 pub struct DiskProbe {
     /// Median time of an append of 4 KiB and its fdatasync.
     pub fsync_p50_us: f64,
-    /// Appends of 4 MiB, each with its fdatasync, by one writer, like `dd oflag=dsync`.
+    /// The throughput of one writer that appends 4 MiB at a time and calls fdatasync after each append, like
+    /// `dd oflag=dsync`.
     pub synced_bytes_per_second: f64,
 }
 
-/// Measures in the temporary directory.
+/// Measures the disk that holds the temporary directory.
 pub fn probe() -> Result<DiskProbe> {
     let mut file = tempfile::tempfile()?;
     let mut micros = Vec::with_capacity(SYNCS);
@@ -38,7 +39,7 @@ pub fn probe() -> Result<DiskProbe> {
     Ok(DiskProbe { fsync_p50_us: micros[SYNCS / 2], synced_bytes_per_second })
 }
 
-/// Seconds of one durable append.
+/// Appends `block` and syncs it. Returns the elapsed time in seconds.
 #[allow(clippy::disallowed_methods, reason = "it measures the disk")]
 fn append(file: &mut File, block: &[u8]) -> Result<f64> {
     let started = Instant::now();

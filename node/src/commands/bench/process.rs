@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-/// A tick of `/proc/PID/stat` on Linux.
+/// The length of one clock tick in `/proc/PID/stat` on Linux.
 const TICK_MS: u64 = 10;
-/// Bytes of one of `stat`'s blocks.
+/// The size of the blocks that `stat` counts, in bytes.
 const BLOCK_BYTES: u64 = 512;
 
 /// User and system time of a process, in steps of 10 ms.
@@ -47,7 +47,7 @@ pub fn memory_of(process: u32) -> Result<Memory> {
 /// Disk space that a directory uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Disk {
-    /// The total, in allocated blocks.
+    /// The total size of all allocated blocks, in bytes.
     pub bytes: u64,
     /// The space of write-ahead logs, whose size is bounded.
     pub wal_bytes: u64,

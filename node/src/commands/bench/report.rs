@@ -37,7 +37,8 @@ pub struct Row {
     /// CPU time of the load generator per operation.
     pub client_cpu_us: f64,
     pub verified: u64,
-    /// For a compared target: operations per second of the first target divided by this one's.
+    /// The first target's operations per second divided by this target's. It is set only in rows of the `--compare`
+    /// target.
     pub first_to_this: Option<f64>,
 }
 
@@ -70,7 +71,8 @@ pub struct Storage {
     /// Bytes of all written objects, overwritten ones included.
     pub data_bytes: u64,
     pub objects_written: u64,
-    /// Disk usage beyond the data, per written object, without write-ahead logs.
+    /// The overhead per written object: the growth in disk usage that exceeds the size of the data. Write-ahead logs
+    /// are not counted.
     pub beyond_data_bytes_per_object: f64,
 }
 
@@ -116,7 +118,7 @@ pub struct Report {
 }
 
 impl Row {
-    /// `used`: CPU time of each process of the server, followed by that of this process.
+    /// `used` lists the CPU time of each server process, followed by the CPU time of the load generator.
     pub fn of(
         target: &'static str,
         workload: Workload,
@@ -198,7 +200,7 @@ impl Report {
         self.rows.push(row);
     }
 
-    /// For terminals.
+    /// Formats the report for a terminal.
     pub fn text(&self) -> String {
         let mut table = table(&COLUMNS);
         for row in &self.rows {

@@ -35,7 +35,7 @@ struct Hosted {
 }
 
 impl Target {
-    /// The measured cluster.
+    /// Opens the first target. With `--self-hosted`, it starts a temporary cluster.
     pub async fn open(connection: &ConnectionArgs, args: &BenchArgs) -> Result<Self> {
         let processes = args.server_pid.clone();
         if let Some(endpoint) = &args.s3_endpoint {

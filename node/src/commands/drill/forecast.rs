@@ -1,6 +1,6 @@
-//! Predicts what clients will see while a datacenter is cut off, and what would be lost with it now.
+//! Predicts what clients will see while a datacenter is cut off, and what would be lost if it were destroyed now.
 //!
-//! Pure: it derives everything from the status of replication and the settings of the buckets.
+//! This module does no I/O. It derives everything from the replication status and the settings of the buckets.
 
 use meridian_replication::{Health, ReplicationStatus, short_bytes, short_duration};
 use meridian_rest::BucketInfo;
@@ -18,11 +18,12 @@ pub struct Forecast {
     pub state: String,
     /// Whether replication is in a critical state before the drill begins.
     pub is_degraded: bool,
-    /// Acknowledged writes that no other datacenter has completely; an upper bound.
+    /// An upper bound on the number of acknowledged writes that no other datacenter has completely.
     pub writes_without_copy: u64,
     /// Bytes whose replica code requires no copy in another datacenter.
     pub unmirrored_bytes: u64,
-    /// Buckets whose writes are refused everywhere else, because the datacenter is their home.
+    /// Buckets whose home is the datacenter that is cut off. All other datacenters refuse writes to them during the
+    /// drill.
     pub homes: Vec<String>,
     /// What clients will see, and what would be lost, in sentences.
     pub expected: Vec<String>,

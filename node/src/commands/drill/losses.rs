@@ -1,5 +1,5 @@
-//! Determines which acknowledged writes would be lost with a datacenter. A write is lost if the other datacenters
-//! together do not have its log entry or all of its bytes.
+//! Determines which acknowledged writes would be lost with a datacenter. A write survives only if both its log entry
+//! and all of its bytes are stored in other datacenters.
 //!
 //! This module does no I/O. Invariant: data that one surviving datacenter has counts for all survivors, because they
 //! pass entries and bytes on to each other.
@@ -67,7 +67,7 @@ pub struct Losses {
     /// When the oldest and the newest write were acknowledged, in milliseconds since the Unix epoch.
     pub oldest_ms: Option<u64>,
     pub newest_ms: Option<u64>,
-    /// In the order of their partitions, at most 100,000.
+    /// The lost writes, in the order of their partitions. At most 100,000 are listed.
     pub listed: Vec<LostWrite>,
     #[serde(skip)]
     pub(super) keys: BTreeSet<(String, String)>,
@@ -76,7 +76,7 @@ pub struct Losses {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostWrite {
     pub at_ms: u64,
-    /// `write`, `delete` and so on.
+    /// The kind of operation, such as `write` or `delete`.
     pub what: String,
     pub bucket: String,
     pub key: String,

@@ -1,6 +1,6 @@
 //! The report of a drill: JSON with stable field names, and Markdown for readers.
 //!
-//! Invariant: every figure of the Markdown is in the JSON.
+//! Invariant: every number in the Markdown report is also in the JSON report.
 
 use std::fmt::Write as _;
 
@@ -14,8 +14,8 @@ use super::traffic::Refusals;
 /// Maximum number of lost writes that the Markdown shows.
 const LOST_SHOWN_MAX: usize = 100;
 
-/// Field names are part of the API. Times are in milliseconds since the Unix epoch, by the clock of the machine that
-/// ran the command, unless noted otherwise.
+/// Field names are part of the API. Points in time are in milliseconds since the Unix epoch. They come from the clocks
+/// of the datacenters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DrillReport {
     /// The format version, currently 1. A later format has another number.
@@ -46,38 +46,41 @@ pub struct DrillResult {
     pub losses: Losses,
     /// One for each datacenter.
     pub datacenters: Vec<DatacenterResult>,
-    /// The largest replication lag of the survivors, according to the last report of the disconnected datacenter.
+    /// The largest `Sample::behind_ms` of the drill. The lag is based on the last report of the disconnected
+    /// datacenter.
     pub behind_ms_max: u64,
-    /// From the opening of the links until every datacenter had every write; `None`: not within an hour.
+    /// The time from the opening of the links until every datacenter had every write. `None` if they did not catch up
+    /// within an hour.
     pub caught_up_after_ms: Option<u64>,
-    /// The number of conflicts between writes on the two sides of the cut. In each, the older write lost.
+    /// The number of conflicts between writes in the disconnected datacenter and writes in the survivors. In each, the
+    /// older write lost.
     pub conflicts: u64,
     pub samples: Vec<Sample>,
 }
 
-/// One datacenter during the cut.
+/// The activity of one datacenter while the links were closed.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct DatacenterResult {
     pub name: String,
     /// Mutations that the datacenter accepted itself.
     pub writes_accepted: u64,
-    /// Requests of clients.
+    /// Client requests that were served. `requests_refused` counts those that got a status of 500 or higher.
     pub requests_served: u64,
     pub requests_refused: u64,
     pub refusals: Vec<Refusals>,
 }
 
-/// The state at one moment of the cut: totals since its beginning.
+/// One measurement while the links were closed. The request counts are totals since the drill began.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Sample {
     pub at_ms: u64,
     pub requests_served: u64,
     pub requests_refused: u64,
-    /// How far the survivors were behind the datacenter.
+    /// The replication lag from the disconnected datacenter to the survivor that lagged least.
     pub behind_ms: Option<u64>,
 }
 
-/// `2026-12-24T04:30:00Z`.
+/// Formats a time like `2026-12-24T04:30:00Z`.
 pub fn time(unix_ms: u64) -> String {
     let at = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     at.map_or_else(|| unix_ms.to_string(), |at| at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string())

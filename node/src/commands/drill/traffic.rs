@@ -19,7 +19,7 @@ type Counts = BTreeMap<(String, String, u16), u64>;
 /// The requests of one datacenter since the first sample.
 #[derive(Debug, Clone, Default)]
 pub struct Traffic {
-    /// The last figures of each node.
+    /// The counter values of each node at the last sample.
     nodes: BTreeMap<String, Counts>,
     since: Counts,
 }
@@ -70,7 +70,7 @@ impl Traffic {
     }
 }
 
-/// The requests of clients in the text of `/metrics`.
+/// Parses the counters of client requests from a `/metrics` response.
 fn requests(text: &str) -> Counts {
     let counted = text.lines().filter_map(|line| {
         let (labels, value) = line.strip_prefix(METRIC)?.split_once("} ")?;

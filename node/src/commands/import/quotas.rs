@@ -20,9 +20,9 @@ const BUCKETS_PATH: &str = "/admin/v1/buckets";
 
 #[derive(Debug, Default, Serialize)]
 struct QuotasReport {
-    /// Bytes, by bucket.
+    /// The quotas that were set, in bytes, by bucket name.
     quotas: BTreeMap<String, u64>,
-    /// Buckets with a quota that do not exist here.
+    /// Buckets that have a quota in the export but do not exist in this cluster.
     missing_buckets: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! The other store as the commands see it: its contents, and the settings of its buckets.
+//! Reads the source of an import (the "other store") for the `meridian import` commands: its contents, and the settings
+//! of its buckets.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use crate::tls_client::read_ca;
 
 /// Settings that both stores have, in the order in which they are set.
 const SETTINGS: [&str; 7] = ["versioning", "object-lock", "policy", "cors", "tagging", "encryption", "lifecycle"];
-/// Settings that are not imported because they refer to other systems: the name, the XML text that shows that the
-/// setting is in use, and a description.
+/// Settings that are not imported because they refer to other systems. Each entry has the name of the setting, an XML
+/// fragment that shows that the setting is in use, and a description for the user.
 const LEFT_OUT: [(&str, &str, &str); 2] = [
     ("notification", "Configuration>", "its notifications: their targets belong to the other store"),
     ("replication", "<Rule>", "its replication to another store"),
@@ -47,7 +48,7 @@ pub struct Count {
     pub delete_markers: u64,
     /// Settings that can't be imported.
     pub left_out: Vec<String>,
-    /// Some objects, to measure the speed.
+    /// Keys and version ids of some objects. They are read to measure the speed of the other store.
     #[serde(skip)]
     samples: Vec<(String, Option<String>)>,
 }
@@ -73,18 +74,18 @@ impl Store {
         Ok(Self { link, secret_key: args.secret_key.clone(), ca_pem })
     }
 
-    /// A client for one bucket; for the whole store if the name is empty.
+    /// Returns a client for one bucket, or for the whole store if `name` is empty.
     pub fn bucket(&self, name: &str) -> Result<Arc<Source>> {
         let link = ImportLink { bucket: name.to_owned(), ..self.link.clone() };
         Ok(Arc::new(Source::new(&link, &self.secret_key)?))
     }
 
-    /// The named buckets, or all.
+    /// Returns the buckets in `named`. If `named` is empty, returns all buckets of the store.
     pub async fn buckets(&self, named: &[String]) -> Result<Vec<String>> {
         if named.is_empty() { Ok(self.bucket("")?.buckets().await?) } else { Ok(named.to_vec()) }
     }
 
-    /// Lists a whole bucket.
+    /// Lists a whole bucket to count its versions and bytes.
     pub async fn count(&self, name: &str) -> Result<Count> {
         let source = self.bucket(name)?;
         let mut count = Count { bucket: name.to_owned(), ..Count::default() };
@@ -120,7 +121,8 @@ impl Store {
         Ok(Plan { buckets, versions, bytes, estimate_ms })
     }
 
-    /// Reads some objects, several at once as an import does, and extrapolates from their bytes.
+    /// Estimates the duration of the import in milliseconds. Reads some objects concurrently, as an import does, and
+    /// extrapolates from the measured throughput.
     async fn estimate(&self, buckets: &[Count], versions: u64, bytes: u64) -> Result<Option<u64>> {
         let started = Instant::now();
         let mut reads = Vec::new();
@@ -190,7 +192,8 @@ async fn left_out(source: &Source, bucket: &str) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Creates a bucket here with the settings of the other store. Returns what is left out.
+/// Creates a bucket in this cluster with the settings that it has in the other store. Returns descriptions of the
+/// settings that could not be copied.
 pub async fn copy_settings(client: &AdminClient, store: &Store, bucket: &str) -> Result<Vec<String>> {
     let source = store.bucket(bucket)?;
     let mut settings = Vec::new();

@@ -1,4 +1,4 @@
-//! `meridian import users`: users, groups and policies of MinIO.
+//! `meridian import users`: imports the users, groups and policies of MinIO from an export file.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -17,7 +17,7 @@ use super::super::user::show;
 use crate::cli::ConnectionArgs;
 use crate::client::AdminClient;
 
-/// What was created, or would be.
+/// What was created, or what would be created if this were not a dry run.
 #[derive(Debug, Default, Serialize)]
 struct UsersReport {
     users: Vec<String>,
@@ -124,7 +124,8 @@ impl Creation<'_> {
         Ok(())
     }
 
-    /// Attaches a policy to a user or a group. Returns whether the policy is attached.
+    /// Attaches a policy to a user or a group. Returns `false` if the request fails. A policy that is not in the export
+    /// is skipped, and the result is then `true`.
     async fn policy(&mut self, of: &str, name: &str) -> bool {
         let iam = self.iam;
         let Some(document) = iam.policies.get(name) else { return true };

@@ -33,7 +33,7 @@ enum Action {
         from: u8,
         to: u8,
     },
-    /// A snapshot from a peer.
+    /// Installs a snapshot, as if it came from a peer.
     Install {
         every: u8,
     },
@@ -68,7 +68,7 @@ fn value(value: u16) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(&value.to_be_bytes()))
 }
 
-/// The rows in `[from, to)`; each visit seeks `leap` keys ahead.
+/// Scans the rows in `[from, to)`. After each row, the scan seeks `leap` keys ahead.
 fn scanned(kv: &dyn KvRead, from: u8, to: u8, leap: u8) -> Vec<(u8, u16)> {
     let mut found = Vec::new();
     kv.scan(&[from], &[to], &mut |key, value| {
@@ -161,7 +161,7 @@ proptest! {
     }
 }
 
-/// A writer moves rows, several threads scan: each view has to show the same number of rows.
+/// One thread moves rows while several threads scan. Each view must show the same number of rows.
 #[test]
 fn concurrent_scans_see_every_row() {
     const ROWS: usize = 6;

@@ -31,7 +31,7 @@ fn sync(store: &Store) {
     receiver.recv().unwrap().unwrap();
 }
 
-/// Counts the rows. They must be a prefix of those written, each whole.
+/// Counts the rows. Asserts that they are the first rows that were written, and that each is complete.
 fn rows_kept(store: &Store) -> u32 {
     let mut count = 0;
     let visit = &mut |key: &[u8], value: &[u8]| {
@@ -146,7 +146,8 @@ fn a_flipped_bit_before_valid_records_prevents_opening() {
     let directory = tempfile::tempdir().unwrap();
     let path = closed_store(directory.path(), 6, 0);
     let log = fs::read(last_log(&path)).unwrap();
-    // The log ends with the marks of the last sync and of the close. A flip there loses no row and is cut.
+    // The log ends with the marks of the last sync and of the close. A flipped bit in these marks loses no row, and is
+    // treated as a torn end. So the test skips them.
     let last = log.len() - 2 * (HEADER_LENGTH + BATCH_HEADER_LENGTH + 2 + MARK_LENGTH);
     for at in (0..last).step_by(997).chain([0, 4, 5, 6, 7, BLOCK_SIZE + 4, BLOCK_SIZE + 6, last - 1]) {
         let mut flipped = log.clone();

@@ -6,8 +6,9 @@
 //! be sealed.
 //!
 //! Invariants:
-//! - `committed` ≤ what is durable here and on each secondary, is the end of a batch, and never decreases.
-//! - Nothing is committed after the primary was fenced or has failed: a fenced primary never acknowledges late
+//! - `committed` never exceeds the durable length of the primary or of any secondary. It is always the end offset of a
+//!   batch, and it never decreases.
+//! - Nothing is committed after the primary was fenced or has failed, so no append is acknowledged after the fence
 //!   (seal-keeps-acknowledged).
 //! - Batches are sent, written and committed in order; at most `WINDOW_BATCHES_MAX` of them, and about
 //!   `WINDOW_BYTES_MAX` bytes, are in flight.
@@ -23,9 +24,10 @@ use super::{BEGIN_ATTEMPTS_MAX, WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX};
 pub enum Event {
     /// Start the session.
     Start,
-    /// The secondary has started the session; `end` is its durable end. `attempt` is that of the `Begin`.
+    /// The secondary has started the session; `end` is the durable length of its file. `attempt` is the value from the
+    /// `Effect::Begin` that it responds to.
     Begun { node: NodeId, attempt: u32, end: u64 },
-    /// The shell has placed a batch after the last one; it ends at `end`.
+    /// The shell has assigned offsets to a new batch, directly after the previous batch. The new batch ends at `end`.
     Placed { end: u64 },
     /// The batch that ends at `end` is durable on the primary.
     Synced { end: u64 },
@@ -97,7 +99,7 @@ pub struct Primary {
     links: BTreeMap<NodeId, Link>,
     durable: u64,
     committed: u64,
-    /// The ends of the uncommitted batches.
+    /// The end offsets of the uncommitted batches.
     in_flight: VecDeque<u64>,
 }
 
@@ -125,7 +127,7 @@ impl Primary {
         self.phase == Phase::Ended
     }
 
-    /// Whether a secondary does not have the current committed length yet.
+    /// Whether the current committed length still has to be sent to some secondary.
     pub fn has_news(&self) -> bool {
         self.phase == Phase::Open && self.links.values().any(|link| link.sent < self.committed)
     }

@@ -1,15 +1,15 @@
 //! Decides the final length of a volume that is being sealed (seal-keeps-acknowledged).
 //!
 //! Every replica first makes the new epoch durable and only then reports its length (`Report`). When all have responded
-//! or timed out, the length is decided: the smallest one among the complete replicas that responded. The caller then
-//! makes the decision durable in the registry, and only then truncates replicas to it.
+//! or timed out, the final length is the smallest length that a complete replica has reported. The caller then makes
+//! the decision durable in the registry, and only then truncates the replicas to that length.
 //!
 //! Invariants:
 //! - Only a report of the seal's own epoch counts; a replica without its file, or with an unfinished copy, does not
 //!   count.
 //! - A replica has failed if it is shorter than the greatest committed length that a replica, a mirror or the registry
 //!   knows. Its length is ignored.
-//! - Without a complete replica nothing is decided: the volume stays *sealing*.
+//! - If no complete replica responds, no length is decided, and the volume stays *sealing*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,13 +26,13 @@ pub enum FenceResponse {
     Unreachable { reason: String },
 }
 
-/// The outcome.
+/// The result of a seal: the final length, and the state of each replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
     pub length: u64,
     /// The replicas that have at least `length` bytes.
     pub complete: Vec<NodeId>,
-    /// Replicas that responded and are not complete, with the reasons: their copies have to be recreated.
+    /// Replicas that responded and are not complete, each with the reason. These replicas have to be recreated.
     pub failed: Vec<(NodeId, String)>,
     /// Replicas that did not respond. When they return, they adopt the decided length (`Replicas::reconcile`).
     pub silent: Vec<NodeId>,
@@ -52,7 +52,7 @@ pub struct Undecided {
 pub struct Sealing<P: Plant = Sound> {
     plant: P,
     epoch: Epoch,
-    /// The greatest committed length known outside the replicas: by a mirror or the registry.
+    /// The greatest committed length that a mirror or the registry knows.
     known_committed: u64,
     waiting: BTreeSet<NodeId>,
     responses: BTreeMap<NodeId, FenceResponse>,
@@ -65,7 +65,7 @@ impl Sealing {
 }
 
 impl<P: Plant> Sealing<P> {
-    /// `new`, with planted bugs for a simulation to find.
+    /// Like `new`, but `plant` can enable deliberate bugs, to test that a simulation finds them.
     pub fn planted(plant: P, epoch: Epoch, replicas: impl IntoIterator<Item = NodeId>, known_committed: u64) -> Self {
         Self { plant, epoch, known_committed, waiting: replicas.into_iter().collect(), responses: BTreeMap::new() }
     }
@@ -84,7 +84,7 @@ impl<P: Plant> Sealing<P> {
     /// Decides from the responses so far. Replicas that have not responded count as unreachable.
     ///
     /// # Errors
-    /// `Undecided` without a complete replica.
+    /// `Undecided` if no complete replica has responded.
     pub fn decide(&self) -> Result<Decision, Undecided> {
         let mut decision =
             Decision { length: u64::MAX, complete: Vec::new(), failed: Vec::new(), silent: self.waiting().collect() };

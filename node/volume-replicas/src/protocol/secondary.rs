@@ -5,9 +5,10 @@
 //! durable, with everything before it.
 //!
 //! Invariants:
-//! - Only the current epoch and session append; a fenced secondary accepts nothing, whatever the session
-//!   (seal-keeps-acknowledged).
-//! - `committed` is the primary's value, limited to what is durable here (committed-bytes-only).
+//! - A batch is accepted only if it names the current epoch and session. A fenced secondary accepts no batch from any
+//!   session (seal-keeps-acknowledged).
+//! - `committed` is the committed length that the primary has sent, but at most the durable length of this replica
+//!   (committed-bytes-only).
 //! - At most `WINDOW_BATCHES_MAX` batches are held.
 
 use std::collections::BTreeMap;
@@ -117,7 +118,7 @@ impl Secondary {
 }
 
 impl<P: Plant> Secondary<P> {
-    /// `new`, with planted bugs for a simulation to find.
+    /// Like `new`, but `plant` can enable deliberate bugs, to test that a simulation finds them.
     pub fn planted(plant: P, epoch: Epoch, durable: u64, committed: u64) -> Self {
         Self {
             plant,
@@ -200,7 +201,8 @@ impl<P: Plant> Secondary<P> {
     fn append(&mut self, offset: u64, batch: Held, effects: &mut Vec<Effect>) {
         let next = self.writing.map_or(self.durable, |writing| writing.to);
         if offset < next {
-            // A repeated batch: within a session an offset has one content, so durable bytes need not be compared.
+            // The batch is a repetition. Within a session, the same offset always gets the same bytes, so the batch
+            // need not be compared with the bytes on disk.
             let durable = batch.to <= self.durable;
             let outcome = if durable { Ok(batch.to) } else { Err(Refused::WrongOffset { end: next, offset }) };
             response(batch.request, outcome, effects);
@@ -213,7 +215,8 @@ impl<P: Plant> Secondary<P> {
         }
     }
 
-    /// If no write is in progress: responds to the calls that waited for that, and starts the next write.
+    /// Responds to the `Begin` calls that waited for the last write to finish, and starts the next write. Does nothing
+    /// while a write is in progress.
     fn end_of_write(&mut self, effects: &mut Vec<Effect>) {
         if self.writing.is_some() {
             return;

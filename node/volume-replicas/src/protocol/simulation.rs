@@ -1,10 +1,11 @@
 //! Simulates the primary, secondary and sealing state machines (the cores) with crashes, partitions, reordered messages
-//! and a wiped disk: bytes that were acknowledged or read are never lost, and replicas end byte-identical.
+//! and a wiped disk. It checks that bytes that were acknowledged or read are never lost, and that the replicas are
+//! byte-identical in the end.
 //!
 //! Each simulated byte is a unique number. Disks keep synced bytes, and randomly keep or lose the write in progress; a
 //! replica's committed length may decrease at a crash. Messages are delivered in any order, including those of earlier
-//! processes; the sender of a lost message notices it some time later. `chaos` runs the same cores with planted bugs to
-//! show that these checks find them.
+//! processes; the sender of a lost message notices it some time later. The simulator in `chaos/` runs the same cores
+//! with deliberate bugs, to show that such checks find them.
 
 use meridian_types::{Epoch, NodeId};
 
@@ -75,7 +76,7 @@ struct World {
     random: Random,
     nodes: Vec<Node>,
     mail: Vec<Envelope>,
-    /// The sender of each request: the primary's process and attempt, or the seal.
+    /// For each request of the primary: the destination node, the `life` of the primary that sent it, and the attempt.
     requested: Vec<(u32, u64, u32)>,
     next_byte: u64,
     acknowledged: Vec<u64>,
@@ -272,7 +273,7 @@ impl World {
                 if !lost && !down {
                     self.primary(event);
                 } else if node.life == life && !down {
-                    // Only disconnected: the response is lost, and the sender's deadline passes.
+                    // The primary is running but disconnected. The response is lost, and the primary's call times out.
                     let reason = "no response in time".to_owned();
                     self.primary(primary::Event::LinkFailed { node: NodeId(1), reason });
                 }
@@ -306,7 +307,8 @@ impl World {
         }
     }
 
-    /// Records the epoch after the write in progress, as the shell does, and reports.
+    /// Finishes the write in progress and then records the new epoch, as the shell does. Reports the replica's length
+    /// to the seal.
     fn fence(&mut self, at: u32) {
         while self.nodes[at as usize].writing.is_some() {
             self.finish_write(at); // may start the next held batch
@@ -396,7 +398,7 @@ impl World {
                 self.sealing = Some(Sealing::new(SEALED, (0..NODES).map(NodeId), 0));
                 (0..NODES).for_each(|node| self.send(node, Message::Fence));
             }
-            // Decided with the responses so far; without a complete replica the seal is retried.
+            // Decide from the responses so far. If no complete replica has responded, the seal is retried.
             Some(sealing) => match sealing.decide() {
                 Ok(decision) => self.sealed = Some(decision.length),
                 Err(_) => self.sealing = None,
@@ -421,9 +423,9 @@ impl World {
                     let at = self.random.below(u64::from(NODES)) as u32;
                     if !self.nodes[at as usize].life.is_multiple_of(2) {
                         self.crash(at);
-                        // Never wipe a disk during a seal. The seal may have reached only this replica, and chosen
-                        // bytes that no other node has. Surviving two such failures at once would take one more
-                        // replica.
+                        // Never wipe a disk during a seal. The seal may have reached only this replica, and chosen a
+                        // length that includes bytes that no other node has. Surviving two such failures at once would
+                        // take one more replica.
                         if !wiped && self.sealing.is_none() && self.chance(3) {
                             wiped = true;
                             self.nodes[at as usize].file = None;

@@ -71,7 +71,7 @@ async fn a_primary_knows_the_outcome_of_its_own_writes_until_it_restarts() {
     assert_eq!(unknown(&cluster), [volume(1)], "outcomes from before a restart must be unknown");
 }
 
-/// A secondary may learn only 100 ms after a write that the needle is committed. A delete that arrives earlier must
+/// After a write, a secondary may need 100 ms to learn that the needle is committed. A delete that arrives earlier must
 /// still delete the needle there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_right_after_its_write_reaches_every_replica() {

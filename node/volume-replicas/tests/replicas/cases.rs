@@ -1,4 +1,5 @@
-//! Failures, one test each: afterwards the replicas are byte-identical and no acknowledged needle is missing.
+//! Each test causes one kind of failure. It then checks that the replicas are byte-identical and no acknowledged needle
+//! is missing.
 
 use std::time::Duration;
 
@@ -34,8 +35,8 @@ async fn filled(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// The common end of the failure tests. Appends to another volume, seals the failed volume, lets all nodes reconcile,
-/// and compares all replicas.
+/// The final steps that the failure tests share. Appends to another volume, seals the failed volume, lets all nodes
+/// reconcile, and compares all replicas.
 async fn end_well(mut cluster: Cluster, leader: meridian_types::NodeId) {
     let at = *cluster.nodes.keys().next().unwrap();
     if cluster.nodes.len() == 3 {
@@ -86,7 +87,9 @@ async fn secondary_killed_during_an_append() {
 }
 
 /// Kills the primary with needles in flight, and restarts it. The needles are durable on its disk, but it does not know
-/// whether the other replicas have them. Returns the timestamp up to which its volume has to be closed.
+/// whether the other replicas have them. `is_everywhere` decides whether they do: if it is false, the needles are
+/// removed from node `T`. Returns a timestamp that the primary was requested to close, but can't close while the
+/// outcome of these needles is unknown.
 async fn with_something_in_flight(cluster: &mut Cluster, is_everywhere: bool) -> meridian_types::Timestamp {
     cluster.nodes[&T].disk.stall(".data");
     let lost = appending(cluster.replicas(P), 50, 9000);
@@ -212,8 +215,8 @@ async fn appends_time_out_if_a_secondary_is_unresponsive() {
     end_well(cluster, P).await;
 }
 
-/// The append must fail well before the timeout of 20 s, which applies only to secondaries that no other node can
-/// replace.
+/// The append must fail well before the timeout of 20 s (`acknowledge_max`). The primary waits that long only if no
+/// other node can replace the secondary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_secondary_is_replaced_if_another_node_is_available() {
     let mut cluster = started().await;
@@ -238,7 +241,7 @@ async fn a_wiped_secondary_is_ignored_and_receives_a_new_copy() {
     cluster.kill(T).await;
     cluster.wipe(T);
     cluster.boot(T).await;
-    // The lost replica is not replaced by an empty file, neither by an append nor by a creation.
+    // Neither an append nor a `create` call may replace the lost replica with an empty file.
     assert!(cluster.append(P, 1, 50, 10).await.unwrap_err().take_another());
     let placement = cluster.placement(1);
     assert!(cluster.replicas(P).create(&placement).await.is_err());
@@ -299,7 +302,8 @@ async fn full_disk_on_any_replica() {
     }
 }
 
-/// The primary refuses the append before it sends anything. No offset can get two contents, so the volume stays open.
+/// The primary refuses the append before it sends anything. No replica has written anything at that offset, so the
+/// offset can be used again and the volume stays open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_nearly_full_primary_refuses_appends_and_keeps_the_volume_open() {
     let cluster = started().await;

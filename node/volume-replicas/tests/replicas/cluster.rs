@@ -55,7 +55,7 @@ fn datacenter_name() -> DatacenterName {
     "dc-a".parse().unwrap()
 }
 
-/// The nodes of this datacenter, and one of another.
+/// The nodes of this datacenter, and one node of another datacenter.
 fn members() -> Members {
     let own = (1..=3).map(|node| {
         let node = NodeId(node);
@@ -139,7 +139,7 @@ impl Cluster {
         Self::start_with(nodes, Duration::from_secs(20)).await
     }
 
-    /// A secondary has `acknowledge_max` for each batch.
+    /// Starts a cluster in which a secondary must acknowledge each batch within `acknowledge_max`.
     pub async fn start_with(nodes: u32, acknowledge_max: Duration) -> Cluster {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
@@ -276,7 +276,8 @@ impl Cluster {
         self.wait_for_report_of(counter, "").await
     }
 
-    /// Returns once the volume is reported as failed for a reason that contains `words`, by any process of a node.
+    /// Returns once the volume is reported as failed for a reason that contains `words`. Reports that a node made
+    /// before a restart count too.
     pub async fn wait_for_report_of(&self, counter: u32, words: &str) -> String {
         let mut reported = self.registry.reported.subscribe();
         loop {

@@ -1,5 +1,5 @@
-//! Replicas of volumes on several nodes: real files, real sockets between them, kills, partitions, wiped and failing
-//! disks.
+//! Tests of volumes that are replicated on several nodes. They use real files and real sockets, and they inject killed
+//! nodes, network partitions, and wiped or failing disks.
 
 mod appends;
 mod cases;

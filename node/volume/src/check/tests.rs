@@ -1,4 +1,5 @@
-//! Every kind of damage is found by a check, repaired from another copy's bytes, and gone after the next start.
+//! Tests that a check finds every kind of damage, that the bytes of another copy repair it, and that it is gone after a
+//! restart.
 
 use std::path::{Path, PathBuf};
 
@@ -50,8 +51,8 @@ async fn filled(disk: Arc<dyn Disk>, is_sealed: bool) -> Arc<VolumeSet> {
     set
 }
 
-/// Checks the whole volume in small steps. Returns the damaged needles, and the number of restored headers, state files
-/// and journals.
+/// Checks the whole volume in small steps. Returns the number of damaged needles, and the number of restored headers,
+/// state files and journals.
 async fn check(set: &VolumeSet) -> (u64, u64) {
     let (mut check, mut damaged) = (set.check(id(), 0).await.unwrap(), 0);
     loop {

@@ -1,4 +1,4 @@
-//! The sorted index: golden bytes, damage, and the same responses as an index in memory.
+//! Tests of the sorted index: its bytes on disk, the detection of damage, and a comparison with an index in memory.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,8 @@ fn an_unfinished_file_is_never_used() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// Needles are added, deleted and written again, in any order: the file gives the same responses as a map.
+    /// In each round, needles are added, the file is rewritten, and needles are deleted. Lookups in the file must
+    /// return the same results as lookups in a map.
     #[test]
     fn it_equals_an_index_in_memory(
         rounds in prop::collection::vec(

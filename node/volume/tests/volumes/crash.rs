@@ -14,7 +14,7 @@ const ROUNDS: u64 = 400;
 const LIVES: u64 = 4;
 const TASKS: u64 = 6;
 
-/// What was acknowledged, over all starts of a disk.
+/// The appends and deletes that were acknowledged on one disk, across all restarts.
 #[derive(Default)]
 struct Acknowledged {
     lengths: BTreeMap<u64, usize>,

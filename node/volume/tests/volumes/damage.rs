@@ -1,4 +1,4 @@
-//! Corrupted bytes: never served, always listed, and no other needle is lost with them.
+//! Corrupted bytes are never served, are always listed as damage, and cause no loss of other needles.
 
 use std::sync::Arc;
 

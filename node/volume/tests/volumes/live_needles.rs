@@ -1,4 +1,5 @@
-//! The sums of live needles agree between a volume and its mirror, and lead to the needles that differ.
+//! A volume and its mirror compute the same sums over their live needles. If one of them misses a delete, the sums show
+//! which range contains the needle.
 
 use meridian_env::disk::SimulatedDisk;
 use meridian_types::NeedleKey;

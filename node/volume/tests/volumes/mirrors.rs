@@ -1,4 +1,4 @@
-//! Mirrors: byte-identical to the source, however the bytes are split and whatever fails.
+//! A mirror is byte-identical to its source, regardless of how transfers are split and which failures occur.
 
 use std::sync::Arc;
 

@@ -13,7 +13,8 @@ pub const DIRECTORY: &str = "/volumes";
 pub const COOKIE: Cookie = Cookie(0x00c0_ffee);
 pub const GENERATION: FileGeneration = FileGeneration(0);
 
-/// A clock that persists its bound on a separate disk.
+/// A hybrid clock that stores its upper bound on a simulated disk of its own, so that the faults of a test do not
+/// affect it.
 pub fn clock() -> Arc<HybridClock> {
     let config = ClockConfig { skew_ms_max: 500 };
     HybridClock::open_on(&*SimulatedDisk::new(), Path::new("/clock.bound"), Arc::new(SystemClock::new()), config)
@@ -77,7 +78,7 @@ pub async fn assert_reads(set: &VolumeSet, counter: u32, key: u64, length: usize
     assert!(read == content(key, length), "needle {key} of {length} bytes has other content");
 }
 
-/// SplitMix64, seeded. It prints nothing, so assertions have to name the seed.
+/// A seeded SplitMix64 generator. It does not print its seed, so assertion messages must include it.
 pub struct Random(pub u64);
 
 impl Random {

@@ -10,7 +10,7 @@ use meridian_volume::{VolumeError, VolumeSet};
 
 use crate::setup::{GENERATION, append, assert_reads, clock, content, fid, fill, header, open, path, volume};
 
-/// `MERIDIAN_TEST_FULL=1`: 10 million needles, 560 MB of files.
+/// With `MERIDIAN_TEST_FULL=1`, the test writes 10 million needles, which take 560 MB of files.
 #[tokio::test]
 async fn a_needle_of_a_sealed_volume_takes_at_most_2_bytes_of_memory() {
     let count = if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { 10_000_000 } else { 100_000 };

@@ -33,7 +33,7 @@ async fn pack(set: &VolumeSet, counter: u32) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// Copies a volume from where `to` ends, in pieces of `piece` bytes.
+/// Copies the bytes that the mirror in `to` is missing from the volume in `from`, in pieces of `piece` bytes.
 async fn follow(from: &VolumeSet, to: &VolumeSet, piece: usize) {
     let (mut piece, length) = (piece, from.state(volume(1)).unwrap().committed);
     let mut offset = to.state(volume(1)).unwrap().committed;
@@ -135,7 +135,7 @@ async fn a_needle_is_not_damaged_because_its_space_was_returned_while_it_was_rea
     assert_eq!(set.state(volume(1)).unwrap().damaged, []);
 }
 
-/// What a volume must hold: the length of each live needle, and the deleted ones.
+/// What a volume must hold: the key and length of each live needle, and the keys of the deleted ones.
 #[derive(Default)]
 struct Expected {
     live: BTreeMap<u64, usize>,
@@ -159,8 +159,8 @@ impl Expected {
     }
 }
 
-/// Any order of appends, deletes, holes and restarts: live needles can be read back, deleted ones are gone, and a
-/// mirror that follows sees the same, also from the middle of a gap.
+/// After any sequence of appends, deletes, hole punches and restarts, live needles are readable and deleted ones are
+/// gone. The same holds for a mirror, even if it resumes copying in the middle of a gap.
 #[tokio::test]
 async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts() {
     for seed in 0..120 {

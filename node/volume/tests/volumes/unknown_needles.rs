@@ -1,4 +1,4 @@
-//! The needles that a caller does not know, in open and sealed volumes.
+//! `unknown_needles` lists the live needles whose keys are not in a given list, in both open and sealed volumes.
 
 use meridian_env::disk::SimulatedDisk;
 use meridian_types::{Epoch, NeedleKey};

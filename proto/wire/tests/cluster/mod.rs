@@ -1,4 +1,4 @@
-//! The fixtures of the link tests: an authority, a served node, and a proxy that can drop all traffic.
+//! The fixtures of the link tests: a certificate authority, a server node, and a proxy that can drop all traffic.
 
 // Each test file uses only some of these fixtures, so the rest would be reported as dead code.
 #![allow(dead_code)]
@@ -28,17 +28,17 @@ use tonic::{Request, Response, Status};
 pub const NAME: &str = "n1.dc-a.meridian";
 /// The certificate name that the tests use as clients.
 pub const CALLER_NAME: &str = "n2.dc-a.meridian";
-/// A body that the served node accepts only from a client with the certificate of `CALLER_NAME`.
+/// A message body that the server node accepts only from a client with the certificate of `CALLER_NAME`.
 pub const CERTIFIED: &[u8] = b"certified";
-/// A body that the served node never responds to.
+/// A message body that the server node never responds to.
 pub const WITHOUT_RESPONSE: &[u8] = b"never responded";
 
-/// The identity of the tests: a node of the served node's own datacenter.
+/// The cluster, datacenter and node id that both the clients and the server node use in the tests.
 pub fn local() -> LocalNode {
     LocalNode { cluster: ClusterId([1; 16]), datacenter: DatacenterId::new(2).unwrap(), node: NodeId(7) }
 }
 
-/// The nodes that both ports serve.
+/// The members of the test cluster. The gRPC port and the bulk port accept only these nodes.
 pub fn members() -> Members {
     let names = [NAME, CALLER_NAME, "n3.dc-a.meridian", "n2.dc-b.meridian"];
     let peer = |node: usize| Peer { datacenter: local().datacenter, node: NodeId(node as u32) };
@@ -214,7 +214,7 @@ async fn pump(
     }
 }
 
-/// Sends bytes unchanged, for messages that no client would make.
+/// A codec that sends bytes unchanged, so that a test can send malformed messages.
 pub struct RawCodec;
 
 impl Codec for RawCodec {

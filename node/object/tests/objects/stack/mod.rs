@@ -1,4 +1,5 @@
-//! One datacenter of one node in one process: RocksDB, raft groups of one, real volumes, all in a temporary directory.
+//! Runs a datacenter with one node inside the test process. It uses RocksDB, single-member raft groups and real
+//! volumes, all in a temporary directory.
 //!
 //! `Elsewhere` simulates the other datacenters, with the responses that a test sets.
 
@@ -183,12 +184,12 @@ pub struct Elsewhere {
     pub fetches: Mutex<Vec<(Fid, Range<u32>)>>,
     pub unreachable: Mutex<bool>,
     pub reports: Mutex<Vec<WriteFreezeReport>>,
-    /// Replaces `reports` once they were returned.
+    /// Replaces `reports` after the next successful call of `write_freeze` has returned them.
     pub later_reports: Mutex<Option<Vec<WriteFreezeReport>>>,
-    /// The write freezes requested, in order.
+    /// The calls of `write_freeze`, in order. Each has the bucket, and whether the step was `Raise`.
     pub write_freezes: Mutex<Vec<(BucketId, bool)>>,
-    /// The outcome that the other datacenter reports for the write freezes that it coordinated. `None` makes it
-    /// unreachable.
+    /// The outcome that the other datacenter reports for the write freezes that it coordinated. With `None`, the query
+    /// fails as if that datacenter were unreachable.
     pub outcome: Mutex<Option<WriteFreezeOutcome>>,
     /// How often the outcome was requested.
     pub outcomes_queried: AtomicUsize,
@@ -317,7 +318,7 @@ pub fn delete_item(name: &str) -> DeleteItem {
     DeleteItem { key: key(name), version: None, condition: Condition::None, bypass_governance: false }
 }
 
-/// A body in pieces of odd sizes, with empty ones among them.
+/// Returns `data` as a stream of pieces with irregular sizes. Some pieces are empty.
 pub fn body(data: &[u8]) -> ByteStream {
     let mut pieces = vec![Ok(Bytes::new())];
     let (mut rest, mut size) = (Bytes::copy_from_slice(data), 1);
@@ -339,7 +340,7 @@ pub async fn collect(mut body: ByteStream) -> Result<Vec<u8>, StreamError> {
     Ok(data)
 }
 
-/// Bytes that differ everywhere, so that a chunk in the wrong place is detected.
+/// Returns pseudo-random bytes, so that a chunk in the wrong place is detected.
 pub fn pattern(size: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut data = Vec::with_capacity(size + 8);

@@ -4,8 +4,8 @@
 use super::*;
 
 const BYTES_PER_S: u64 = 4 << 20;
-/// The link breaks whenever it has carried this many bytes: several parts of a copy, and less than a third of the
-/// state.
+/// The link breaks whenever it has carried this many bytes. That is enough for several parts of the snapshot, but less
+/// than a third of the state.
 const BREAKS_AFTER_BYTES: u64 = 4 << 20;
 const LARGE_COMMANDS: u32 = 70;
 const LARGE_COMMAND_BYTES: usize = 200_000;
@@ -32,7 +32,8 @@ async fn a_copy_goes_on_after_its_link_broke_and_the_log_is_held_for_it() {
     let link = cluster.links[&lagging].control().clone();
     let mut breaks = 0;
     let mut applied = cluster.group(lagging).applied();
-    // Without the log hold, these proposals would get the entries after the checkpoint trimmed from the log.
+    // If the leader did not retain its log during the transfer, these proposals would cause it to trim the entries that
+    // follow the snapshot.
     while *applied.borrow_and_update() <= seen + u64::from(LARGE_COMMANDS) {
         cluster.propose(Bytes::from_static(b"meanwhile")).await;
         if link.counters().forward.delivered_bytes > (breaks + 1) * BREAKS_AFTER_BYTES {

@@ -1,4 +1,4 @@
-//! The members of a group change while 16 writers keep writing.
+//! Tests that the members of a group can change while 16 writers keep writing.
 
 use openraft::{ChangeMembers, EntryPayload};
 
@@ -24,7 +24,8 @@ impl Writers {
         Self { groups, is_stopped, tasks }
     }
 
-    /// Ends them and checks that every replica has what was acknowledged, in the order of each writer.
+    /// Stops the writers. Checks that every replica has all acknowledged commands, in the order in which each writer
+    /// proposed them.
     async fn check(self, cluster: &Cluster) {
         self.is_stopped.store(true, Ordering::Relaxed);
         let acknowledged = futures::future::join_all(self.tasks).await;
@@ -67,7 +68,7 @@ async fn write(writer: usize, groups: Arc<Mutex<BTreeMap<u32, Group>>>, is_stopp
 }
 
 impl Cluster {
-    /// Starts a node that the group does not have yet.
+    /// Starts a node that is not a member of the group yet.
     async fn join_node(&mut self, node: u32, members: &GroupMembers, writers: &Writers) {
         self.start_replica(node, members.clone(), false).await;
         writers.groups.lock().insert(node, self.group(node));

@@ -1,4 +1,4 @@
-//! Leadership moves away from a node that stops, and back to the first voter.
+//! Tests that leadership moves away from a node that stops, and back to the first voter.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ async fn a_node_that_stops_gives_its_lead_away_without_an_election_timeout() {
     cluster.stop().await;
 }
 
-/// Three nodes, of which the third is the preferred leader (the home). It was down and has just caught up, so another
+/// Starts three nodes. The third is the preferred leader (the home). It was down and has just caught up, so another
 /// node leads. Returns the cluster and that leader.
 async fn led_away_from_home() -> (Cluster, u32) {
     let at_home = || GroupMembers::new(members(1..=3), NodeId(3));

@@ -1,10 +1,10 @@
-//! A group that has permanently lost its majority continues from its one remaining replica.
+//! Tests that a group that has permanently lost its majority continues from its one remaining replica.
 
 use super::*;
 use crate::StoppedReplica;
 
 impl Cluster {
-    /// Restarts the group from a node that is stopped, alone.
+    /// Restarts the group from the replica of a stopped node, which becomes the only member.
     async fn restart_from(&self, node: u32) {
         let store = reopened_store(&self.path(node)).await;
         let replica = StoppedReplica::open(&store, GROUP).unwrap().expect("the node has a replica");

@@ -1,4 +1,4 @@
-//! Reads through followers, learners and nodes without a replica.
+//! Tests reads through followers, learners and nodes without a replica.
 
 use super::*;
 use crate::{GroupMembers, ReadView};
@@ -104,7 +104,7 @@ async fn a_learner_is_let_in_and_follows_without_a_vote() {
     assert_eq!(all(&route.read(TIMEOUT).await.unwrap()), commands(0..20));
     drop(route);
 
-    // The loss of this node stops no other node. After its return it catches up.
+    // The group continues while the learner is down. The learner catches up after it returns.
     cluster.stop_node(2).await;
     for command in commands(20..40) {
         cluster.propose(command).await;

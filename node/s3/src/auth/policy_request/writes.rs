@@ -1,5 +1,5 @@
 //! Condition keys of writes. They describe whether the request creates an object, its preconditions and its Object Lock
-//! settings. CreateBucket also has a key for the region.
+//! settings. CreateBucket also has a condition key for the requested region.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html>,
 //! <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
@@ -81,7 +81,8 @@ impl PolicyRequest<'_> {
         self.add_remaining_days(until, context);
     }
 
-    /// Days are rounded up, so a lock for ten days has ten remaining days, however long the request took.
+    /// Adds the number of days until the retention ends. It is rounded up, so that a lock for ten days still counts as
+    /// ten days when the request arrives a moment after the client computed the date.
     fn add_remaining_days(&self, until: Option<&dto::Timestamp>, context: &mut Context) {
         if let Some(until) = until {
             let days = unix_ms(until).saturating_sub(self.now_unix_ms).div_ceil(DAY_MS);

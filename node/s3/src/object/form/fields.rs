@@ -1,8 +1,8 @@
-//! Converts the fields of a browser form that describe its object. They become headers, for authorisation and
-//! encryption, and attributes of the object.
+//! Converts the fields of a browser upload form that describe the uploaded object. The fields are converted to request
+//! headers, which authorisation and encryption read, and to the attributes that are stored with the object.
 //!
-//! Invariants: fields of the signature are not part of the object's description; the form's signature has been
-//! verified.
+//! Invariants: the signature fields become neither attributes nor `x-amz-` headers. The caller has already verified the
+//! form's signature.
 
 use std::collections::HashMap;
 
@@ -26,11 +26,12 @@ const SYSTEM: [&str; 6] =
 const SIGNING: [&str; 5] =
     ["x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-date", "x-amz-security-token"];
 
-/// Converts a form to the headers of an equivalent PUT. Headers that describe the client come from the request. If
-/// several fields have the same name, the first one counts, both for authorisation and for the object's attributes.
+/// Converts a form to the headers of an equivalent PUT. `Host`, `User-Agent` and `Referer` are copied from the HTTP
+/// request. If several fields have the same name, the first one counts, both for authorisation and for the object's
+/// attributes.
 ///
 /// # Errors
-/// `InvalidArgument` for a value that no header can have.
+/// `InvalidArgument` for a field whose name or value is not valid in a header.
 pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for name in [HOST, USER_AGENT, REFERER] {
@@ -60,7 +61,7 @@ pub(super) fn headers(form: &Form, request: &HeaderMap) -> S3Result<HeaderMap> {
 }
 
 /// # Errors
-/// Those of a PUT's headers; `MalformedXML` for tags.
+/// The same errors as for the corresponding headers of a PUT; `MalformedXML` if the `tagging` field can't be parsed.
 pub(super) fn attributes(form: &Form) -> S3Result<Attributes> {
     // GET returns these fields as headers, so they must be valid header values.
     let is_odd = |(name, value): &&(String, String)| {
@@ -77,7 +78,8 @@ pub(super) fn attributes(form: &Form) -> S3Result<Attributes> {
     let metadata: HashMap<String, String> = form
         .fields
         .iter()
-        // The first field of a name must win, but the map keeps the last one that is inserted.
+        // Insert in reverse order. If several fields have the same name, the first must win, but the map keeps the
+        // value that is inserted last.
         .rev()
         .filter_map(|(name, value)| Some((name.strip_prefix(METADATA)?.to_owned(), value.clone())))
         .collect();
@@ -103,7 +105,7 @@ pub(super) fn attributes(form: &Form) -> S3Result<Attributes> {
     Ok(attributes)
 }
 
-/// A form's tags come as XML, unlike those of a PUT.
+/// Parses the `tagging` field. A form sends its tags as XML, whereas a PUT sends them URL-encoded in a header.
 fn tags_of(xml: &str) -> S3Result<Vec<(String, String)>> {
     let tagging: dto::Tagging = from_text(xml)?;
     let pair = |tag: dto::Tag| Some((tag.key?, tag.value?));

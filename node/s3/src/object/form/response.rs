@@ -1,4 +1,5 @@
-//! The response to a stored form: empty, a document, or a redirect to another page.
+//! Builds the response to a successful browser form upload. It is empty, contains an XML document, or redirects to
+//! another page.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG, LOCATION};
@@ -27,7 +28,7 @@ pub(super) struct Stored<'a> {
 /// `request` has the headers of the HTTP request.
 ///
 /// # Errors
-/// `InvalidArgument` for a location that no header can contain.
+/// `InvalidArgument` if the URL for `Location` is not a valid header value.
 pub(super) fn form_response(
     stored: &Stored<'_>,
     fields: &[(String, String)],

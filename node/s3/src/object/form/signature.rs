@@ -20,7 +20,7 @@ use crate::protocol::signature_fields::TOKEN_HEADER;
 const FIELDS_V2: [&str; 3] = ["policy", "signature", "awsaccesskeyid"];
 const FIELDS: [&str; 5] = ["policy", "x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-date"];
 
-/// The scope of a credential.
+/// The parsed `x-amz-credential` field.
 struct Credential<'f> {
     access_key: &'f str,
     day: &'f str,
@@ -64,7 +64,8 @@ pub(super) async fn signer<'f>(
     known(credential.access_key, holder, holds, fields, credentials).await
 }
 
-/// The owner of an access key, if the signature is valid (`holds`).
+/// Returns the access key and its principal. `holds` is the result of the signature check; if it is false, the error is
+/// `SignatureDoesNotMatch`.
 async fn known<'f>(
     access_key: &'f str,
     holder: KeyHolder,
@@ -87,7 +88,7 @@ fn missing(name: &str) -> S3Error {
     error(S3ErrorCode::InvalidArgument, text)
 }
 
-/// `ACCESSKEY/20151229/us-east-1/s3/aws4_request`
+/// Parses a credential of the form `ACCESSKEY/20151229/us-east-1/s3/aws4_request`.
 fn parse(text: &str) -> S3Result<Credential<'_>> {
     let odd = || invalid_argument("X-Amz-Credential", "must be ACCESSKEY/DAY/REGION/s3/aws4_request");
     let mut fields = text.rsplitn(5, '/');

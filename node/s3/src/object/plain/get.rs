@@ -34,7 +34,7 @@ const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 const RESPONSE_HEADER_COUNT: usize = 16;
 
 impl Gateway {
-    /// The response to an authorised GET; `None` leaves it to s3s.
+    /// The response to an authorised GET. Returns `None` if the request must be handled by s3s instead.
     pub async fn get_plain(
         &self,
         _: &Authorized,
@@ -49,7 +49,8 @@ impl Gateway {
         let describe = |info: &ObjectInfo| headers_of(info, parts.headers.get(CHECKSUM_MODE));
         let (outcome, headers) = match self.objects.get_described(row, request, None, describe).await {
             Ok(found) => found?,
-            // Return the error instead of falling back to s3s, which would repeat the read and its wait for the bytes.
+            // Return the error instead of falling back to s3s, which would repeat the read and wait for the object's
+            // bytes a second time.
             Err(failure) => return Some(Err(object_error(failure, Some(context)))),
         };
         let mut response = Response::new(body_of(outcome.body, outcome.info.size).await);
@@ -58,14 +59,15 @@ impl Gateway {
     }
 }
 
-/// Whether no part of the bucket's configuration appears in responses.
+/// Whether the bucket is free of settings that add headers to a GET response: object lock, lifecycle rules, replication
+/// and default encryption.
 fn is_plain_bucket(row: &BucketRow) -> bool {
     let settings = &row.settings;
     let shown = [DocumentKind::Lifecycle, DocumentKind::Replication, DocumentKind::Encryption];
     settings.object_lock.is_none() && !shown.into_iter().any(|kind| settings.documents.contains_key(&kind))
 }
 
-/// All headers of an object; `None` if it has attributes that are not handled here.
+/// All response headers for an object; `None` if it has attributes that are not handled here.
 fn headers_of(info: &ObjectInfo, checksum_mode: Option<&HeaderValue>) -> Option<HeaderMap> {
     let Attributes {
         content_type,

@@ -1,4 +1,4 @@
-//! Checksums of known texts, and bodies with wrong ones.
+//! Tests that known checksums are accepted, and that wrong or malformed checksums are refused.
 
 use bytes::Bytes;
 use futures::TryStreamExt;

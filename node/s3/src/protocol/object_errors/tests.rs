@@ -1,4 +1,4 @@
-//! Codes and statuses as S3 publishes them.
+//! Tests that errors have the codes and statuses that S3 documents.
 
 use meridian_types::{BucketName, DatacenterId, NameError, ObjectKey, UploadId};
 

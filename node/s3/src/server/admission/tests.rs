@@ -1,4 +1,4 @@
-//! Heads of requests that are admitted, and those that are refused.
+//! Tests which requests are admitted and which are refused, based on their URI and headers.
 
 use http::Request;
 

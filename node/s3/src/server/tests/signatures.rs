@@ -1,4 +1,4 @@
-//! S3's own forms of signatures, from the socket: presigned URLs, signed chunks, HTTP/2.
+//! Tests of signatures over a real socket: presigned URLs, signed chunks, and signed requests over HTTP/2.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -28,7 +28,7 @@ fn signature(date: &str, kind: &str, rest: &str) -> String {
     hex::encode(hmac_sha256(&signing_key(&date[..8]), text.as_bytes()))
 }
 
-/// A presigned GET of `path`, signed at `unix_ms` for `expires_s`.
+/// A presigned GET of `path`, signed at `unix_ms` and valid for `expires_s` seconds.
 fn presigned(path: &str, unix_ms: u64, expires_s: u64) -> String {
     let date = amz_date(unix_ms);
     let credential = format!("{ACCESS}%2F{}%2Fany-region%2Fs3%2Faws4_request", &date[..8]);
