@@ -538,7 +538,9 @@ impl FileContent {
         // Mark the file as failed until the commit ends. If this future is dropped, the parts that it has removed from
         // `state` are lost, so the file must remain failed.
         state.failed = Some(FileError::Failed("storing the file was interrupted".to_owned()));
-        let outcome = match state.is_written {
+        // Read this before the commit, because a failure resets it.
+        let is_written = state.is_written;
+        let outcome = match is_written {
             false => self.commit_attributes(state).await,
             true if state.upload.is_none() && state.scattered.is_none() && state.size <= self.config.part_size => {
                 self.commit_whole(state).await
@@ -553,7 +555,7 @@ impl FileContent {
                 (state.is_written, state.has_new_attributes) = (false, false);
                 Ok(())
             }
-            Err(error) if !state.is_written => {
+            Err(error) if !is_written => {
                 // Only an attribute change failed. The content is intact, so undo the change and keep the file usable.
                 state.failed = None;
                 (state.attributes, state.has_new_attributes) = (state.stored_attributes.clone(), false);

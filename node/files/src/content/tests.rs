@@ -222,3 +222,15 @@ async fn a_full_store_ends_a_writer_before_the_end_of_its_file() {
     assert!(matches!(error, FileError::NoSpace(_)), "{error}");
     assert_eq!((file.commit().await, store.uploads()), (Err(error), 0));
 }
+
+#[tokio::test]
+async fn a_file_stays_failed_when_its_upload_could_not_begin() {
+    let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(4 * PART));
+    let file = FileContent::new(store.config(PART, &buffer), "k".to_owned(), attributes());
+    // Two incomplete parts, so that only the commit begins an upload.
+    file.write(PART - 1, &[1; 2]).await.unwrap();
+    store.has_quota.store(true, Ordering::Relaxed);
+    let error = file.commit().await.unwrap_err();
+    store.has_quota.store(false, Ordering::Relaxed);
+    assert_eq!((file.commit().await, store.content("k"), buffer.used_bytes()), (Err(error), None, 0));
+}
