@@ -134,7 +134,9 @@ pub(crate) fn isolate(response: &mut Response) {
         media_type.get(..passive.len()).is_some_and(|start| start.eq_ignore_ascii_case(passive.as_bytes()))
     });
     let is_drawing = || media_type.get(..9).is_some_and(|start| start.eq_ignore_ascii_case(b"image/svg"));
-    if (is_passive && !is_drawing()) || !response.status().is_success() {
+    // Browsers use the last type of a list, such as `text/plain, text/html`.
+    let is_list = media_type.contains(&b',');
+    if (is_passive && !is_drawing() && !is_list) || !response.status().is_success() {
         return;
     }
     let headers = response.headers_mut();
@@ -196,6 +198,7 @@ mod tests {
             let policy = policy(active).unwrap();
             assert!(policy.starts_with("sandbox") && !policy.contains("allow-same-origin"), "{active:?}: {policy}");
         }
+        assert!(policy(Some("text/plain, text/html")).is_some());
         for passive in ["image/jpeg", "application/octet-stream", "text/plain; charset=utf-8", "Video/mp4"] {
             assert_eq!(policy(Some(passive)), None, "{passive}");
         }
