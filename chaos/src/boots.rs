@@ -28,7 +28,8 @@ enum Command {
 
 #[derive(Debug, Clone, Default)]
 struct Node {
-    /// Log entries with their terms. The log of a node that has voted is not empty.
+    /// Log entries with their terms. In this simulation, a node that has voted always has entries. So an empty log
+    /// stands for an unused disk.
     log: Vec<(u64, Command)>,
     alive: bool,
     /// Other nodes have confirmed this boot, so the node votes.

@@ -1,16 +1,16 @@
-//! Simulates the two-phase deletion of a bucket (freeze-bucket-everywhere). First, every member commits a write freeze,
-//! which blocks writes to the bucket. Then the coordinator proposes the deletion. All datacenters repeatedly create,
-//! write to and delete one bucket (bucket-id-from-name). This is the simulation's counterpart of `bucket_delete` in
-//! `node/object`.
+//! Simulates the two-phase deletion of a bucket (freeze-bucket-everywhere). First, every member (each datacenter of the
+//! cluster) commits a write freeze, which blocks writes to the bucket. Then the coordinator proposes the deletion. All
+//! datacenters repeatedly create, write to and delete one bucket (bucket-id-from-name). This is the simulation's
+//! counterpart of `bucket_delete` in `node/object`.
 //!
 //! Each time the bucket is created again, it gets a new id. The oracle treats each of these incarnations as a separate
 //! bucket. The coordinator runs on the `DRIVER` node of its datacenter. If that node crashes, the deletion ends and
 //! leaves write freezes behind. The module `left_write_freezes` cleans them up.
 //!
-//! Invariants: each attempt raises its write freeze in the catalog only once. That write freeze is committed before any
-//! partition is frozen. A deletion is proposed only when every member has committed its write freeze, no member has an
-//! object in the bucket, and the coordinating datacenter has applied each member's logs up to that member's write
-//! freeze.
+//! Invariants: each attempt to delete the bucket first sets (raises) a write freeze in the catalog of the coordinating
+//! datacenter, and does so only once. That write freeze is committed before any partition is frozen. A deletion is
+//! proposed only when every member has committed its write freeze, no member has an object in the bucket, and the
+//! coordinating datacenter has applied each member's logs up to that member's write freeze.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +52,7 @@ pub struct WriteFreezeReport {
     pub applied: Vec<Vec<OriginCursor>>,
 }
 
-/// A deletion, or a move of a home, whose coordinator is alive.
+/// A running deletion of a bucket, or a running move of its home. It exists only while its coordinator is alive.
 #[derive(Debug)]
 pub struct Deletion {
     datacenter: usize,
@@ -149,7 +149,8 @@ impl World {
             bucket,
             attempt,
             operation_index,
-            // A datacenter that is not a member yet accepts writes too, so every datacenter must learn the home.
+            // A move involves every datacenter, not only the members. A datacenter accepts writes even before it
+            // becomes a member, so it must learn the new home too.
             members: match home {
                 Some(_) => (0..DATACENTERS).map(id_of).collect(),
                 None => self.datacenters[datacenter].members.clone(),

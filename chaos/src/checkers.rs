@@ -20,9 +20,10 @@ use crate::workload::etag_of;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// How far a stamp may be ahead of the most advanced clock that was accepted as correct. This is the sum of three
-/// terms, each based on the limit for clock skew. A clock may jump by the limit. The upper bound for stamps that a node
-/// stores on disk is ahead of its clock by half the limit. A clock may differ from its peers by the limit.
+/// How far a stamp may be ahead of the most advanced wall clock. A node's clock counts only if its `ClockGuard`
+/// accepted it as correct. The value is the sum of three terms, each based on the limit for clock skew. A clock may
+/// jump by the limit. The upper bound for stamps that a node stores on disk is ahead of its clock by half the limit. A
+/// clock may differ from its peers by the limit.
 const STAMP_AHEAD_MS_MAX: i64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT as i64 + CLOCK_SKEW_MS_MAX_DEFAULT as i64 / 2;
 
 impl World {

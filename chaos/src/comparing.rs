@@ -2,8 +2,9 @@
 //! delayed, so both datacenters have changed by the time it arrives. No row is ever corrupted, so no comparison may
 //! ever report a difference.
 //!
-//! Invariant: a comparison changes nothing. Comparisons stop once a datacenter's disks are restored. `World` makes no
-//! full copy, so the rows of a restored datacenter really do differ.
+//! Invariant: a comparison changes nothing. Comparisons stop once any datacenter's disks have been restored from an
+//! older copy. `World` does not simulate the full copy that would repair such a datacenter, so its rows really do
+//! differ from those of the others.
 
 use meridian_index::kv::MemoryKv;
 use meridian_index::{Comparison, ComparisonRequest, CopyPhase, Difference, queries, respond_to_comparison};

@@ -96,9 +96,9 @@ impl World {
         }
     }
 
-    /// Advances the closed timestamps of the volumes whose primary is `node` to a new stamp from that node's clock.
-    /// Retries later if the clock must wait. With `whole`, also advances the closed timestamps of the registry and all
-    /// groups.
+    /// Takes a new stamp from the clock of `node`, and makes it the closed timestamp of each volume whose primary is
+    /// that node. Retries later if the clock must wait. With `whole`, also advances the closed timestamps of the
+    /// registry and all groups.
     ///
     /// A volume's closed timestamp must come from its primary. After a restart, the primary's stamps are only
     /// guaranteed to be above its own earlier stamps. They could be below a closed timestamp that came from another

@@ -2,9 +2,9 @@
 //! the logs are retained. It tests the production code for full copies (`meridian_replicator::PartitionCopy`,
 //! `Command::Adopt`), stable times and log trimming.
 //!
-//! This is a small simulation, separate from `World`. Each seed runs many instances of it. There are three datacenters,
-//! and the faults affect the third one. A full copy makes one remote call per step, so any other event can happen
-//! between two of its calls. Logs are trimmed as early as possible.
+//! This is a small simulation, separate from the main one in `world.rs`. Each seed runs many instances of it, called
+//! worlds. There are three datacenters, and the faults affect the third one. A full copy makes one remote call per
+//! step, so any other event can happen between two of its calls. Logs are trimmed as early as possible.
 //!
 //! Invariant: a datacenter loses its disks only when another datacenter has all its acknowledged writes, so every write
 //! must survive.

@@ -2,8 +2,8 @@
 //! final checks run.
 //!
 //! Invariant (rollback-detected): after a datacenter's disks were restored, each peer either agrees with the restored
-//! log, or holds (stops) its replication stream and reports the reason. Convergence is not required then, because
-//! `World` makes no full copy.
+//! log, or holds (stops) its replication stream and reports the reason. A held stream is not required to converge. It
+//! could continue only after a full copy of the partition, which the simulation (`World`) does not make.
 
 use std::collections::BTreeMap;
 
@@ -182,9 +182,10 @@ impl World {
 
     fn check_conflicts(&mut self) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
-        // The conflicts of a datacenter that joined late are not checked, because it reads old logs. In these logs, an
-        // entry that sets tags repeats the tagged write, and the log position of that write may have been released
-        // before the datacenter joined.
+        // The conflicts of a datacenter that joined late are not checked, because it reads old logs and may record
+        // other conflicts than expected. A log entry that sets tags contains the whole row of the tagged write. The
+        // information that shows which writes were concurrent with that write may have been released (removed from the
+        // row) before the datacenter joined.
         let reads_old_logs = |datacenter: &usize| *datacenter == JOINING && self.joins_late();
         let datacenters: Vec<usize> = (0..DATACENTERS).filter(|datacenter| !reads_old_logs(datacenter)).collect();
         for datacenter in datacenters {

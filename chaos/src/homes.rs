@@ -1,9 +1,10 @@
 //! Simulates a bucket whose home moves between datacenters. The home is the one datacenter that accepts the bucket's
 //! writes (home-takes-all-writes). This is the simulation's counterpart of `bucket_home` in `node/object`.
 //!
-//! A move uses the same two phases as a bucket deletion (`bucket_deletion`). Instead of checking that the bucket is
-//! empty, its coordinator checks that the new home has applied all earlier writes. All datacenters send writes to the
-//! bucket, wherever its home is.
+//! A move uses the same two phases as a bucket deletion (`bucket_deletion`). First every datacenter freezes the
+//! bucket's writes, and then the change is committed in the catalog. Between the phases, a deletion checks that the
+//! bucket is empty. A move checks instead that the new home has applied all earlier writes. The simulated clients try
+//! to write to the bucket in every datacenter, not only in its home.
 //!
 //! Invariants: a move is proposed only when every datacenter has committed its write freeze, and the new home has
 //! applied each datacenter's logs up to that datacenter's write freeze. In a partition, one command lifts the write
@@ -59,7 +60,8 @@ impl World {
         Ok(())
     }
 
-    /// Sets the bucket's home in every partition of a datacenter. The same command lifts the attempt's write freeze.
+    /// Sets the bucket's home in every partition of a datacenter. The same command lifts the write freeze that was
+    /// raised for this attempt to move the home.
     pub fn settle(&mut self, datacenter: usize, bucket: usize, attempt: WriteFreezeAttempt, home: BucketHome) {
         let command = Command::Settle { bucket: self.buckets[bucket].id, attempt, home };
         for group in 0..self.partitions {

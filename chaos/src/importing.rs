@@ -1,11 +1,12 @@
 //! Simulates clients that write and delete keys in all datacenters while one datacenter imports the same keys from
 //! another S3 store, the source (import-yields).
 //!
-//! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter imports
-//! each key repeatedly, as the passes of an import do, and the source changes meanwhile. Logs are exchanged late and in
-//! pieces, so that the import does not know what clients do elsewhere. A client's delete leaves a delete marker, which
-//! prevents the import from storing the key again. At the end, the import removes these markers. At that time, some
-//! client writes may still be missing in the importing datacenter.
+//! This is a small simulation with its own `World`, separate from the main simulation in `world`. Each seed runs many
+//! of these worlds. The first datacenter imports each key repeatedly, as the passes of an import do, and the source
+//! changes meanwhile. Logs are exchanged late and in pieces, so that the import does not know what clients do
+//! elsewhere. A client's delete leaves a delete marker, which prevents the import from storing the key again. At the
+//! end, the import removes these markers. At that time, some client writes may still be missing in the importing
+//! datacenter.
 //!
 //! Invariant: a key shows the last write or delete of a client, regardless of what is imported and in which order. Only
 //! keys that no client has touched show the source's version.

@@ -11,6 +11,9 @@
 //!          ◀── [ deliver ◀─ pace ◀─ flow? ◀─ pieces, due ◀─ take ] ◀──             backward
 //! ```
 //!
+//! The proxy reads (takes) bytes in pieces. Each piece waits until it is due, which simulates the delay. The `Flow` of
+//! its direction then decides whether it passes, is held or is lost. The rate limit paces the pieces that pass.
+//!
 //! Invariants: a direction of a connection buffers at most `BUFFER_SIZE_MAX` bytes, and a proxy has at most
 //! `CONNECTIONS_MAX` connections. Bytes are never reordered or changed, and once bytes of a connection are lost, no
 //! later bytes are delivered in that direction. No connection is established while a direction is cut, because TCP's

@@ -30,7 +30,7 @@ struct Destination {
     stalled_until: u64,
 }
 
-/// Runs the datacenters of a seed.
+/// Runs `DATACENTERS` instances of the simulation for one seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
     let mut rng = Rng::new(seed ^ STEPS_MAX);
     (0..DATACENTERS).try_for_each(|_| live_and_burn(&mut rng, plant, tally))

@@ -210,8 +210,9 @@ impl Cluster {
         }
     }
 
-    /// Assumes that a random datacenter has not reported for a while. Checks that the exposure also counts its later
-    /// writes, if other datacenters have received their rows but no complete copy.
+    /// Assumes that a random datacenter has not reported for a while. Other datacenters may have received the row of a
+    /// write that it made after its last report. If none of them has both the row and the byte, the write is at risk.
+    /// Checks that the exposure counts such writes too.
     fn check_old_report(&mut self, rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
         let datacenter = rng.index(self.count);
         if !self.lost.is_empty() {

@@ -1,9 +1,9 @@
 //! The metadata lane replicates logs between datacenters. It pulls logs, serves them, and performs the I/O that the
 //! production `Stream` state machines request. This is the simulation's counterpart of the lane in `node/replication`.
-//! A log whose origin does not respond is pulled from the third datacenter (`any-member-relays`). With each such pull,
-//! the lane also sends `Message::Hello` to the origin, and relaying ends when the origin responds. Without that
-//! message, two datacenters could pull the log from each other forever, and neither would notice that the origin is
-//! back.
+//! The simulation has three datacenters. If the origin of a log does not respond, the lane pulls that log from the
+//! remaining datacenter (`any-member-relays`). With each such pull, the lane also sends `Message::Hello` to the origin,
+//! and relaying ends when the origin responds. Without that message, two datacenters could pull the log from each other
+//! forever, and neither would notice that the origin is back.
 //!
 //! The lane also passes late and duplicated responses to the streams. Production code need not do this, but the streams
 //! must tolerate it. Invariant: each pull of a stream ends with a response or a timeout.

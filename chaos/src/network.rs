@@ -34,7 +34,7 @@ pub enum Message {
         wall: Timestamp,
         sent_ms: u64,
     },
-    /// Checks whether an origin responds again while another member relays its log.
+    /// Sent to an unreachable datacenter while another member relays its log, to check whether it responds again.
     Hello {
         group: usize,
     },

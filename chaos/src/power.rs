@@ -13,7 +13,8 @@ use crate::{Checked, NODES};
 /// time, so the stamps after the restore are above the stamps that were lost.
 const RESTORE_MS: u64 = 5_000;
 /// Maximum error of a clock at a boot. A node may issue stamps with this error before it has compared its clock with
-/// its peers. The error is limited so that true time passes these stamps before the run ends.
+/// its peers. Such stamps can be in the future. The limit ensures that they are in the past, by the simulation's true
+/// time, before the run ends.
 const BOOT_OFFSET_MS_MAX: i64 = 4_000;
 
 impl World {

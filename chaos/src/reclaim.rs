@@ -3,9 +3,10 @@
 //! This is the simulation's counterpart of `reclaim` and `delete_sets` in `node/replication`.
 //!
 //! Invariants: a needle is never deleted while an object in any datacenter refers to it. Once everything has healed,
-//! every mirror has all deletes of its source. A restored datacenter has old rows again, so these checks are skipped
-//! after a restore. A restored datacenter also needs old log entries, so trimming stops once its disks have been backed
-//! up. Logs are never trimmed in runs in which a datacenter joins late, because it reads them from the start.
+//! every mirror has all deletes of its source. A datacenter that is restored from a backup of its disks has old rows
+//! again, so these checks are skipped after a restore. It also needs old log entries. Trimming therefore stops as soon
+//! as any such backup exists. A datacenter that joins late reads the logs from the start, so logs are never trimmed in
+//! a run with such a datacenter.
 
 use std::collections::BTreeSet;
 
@@ -27,8 +28,8 @@ const ROWS_IN_COMMAND_MAX: usize = 20;
 const MOVED_PER_MILLE: u64 = 30;
 /// Probability, per thousand calls of `tidy_group`, that a group begins to write tombstones separately from objects.
 const SEPARATED_PER_MILLE: u64 = 100;
-/// Probability, per thousand calls of `tidy_group`, that a group adds more existing rows to the usage counters of its
-/// buckets.
+/// Probability, per thousand calls of `tidy_group`, that a group proposes `CountUsage`. This command adds rows that
+/// have not been counted yet to the usage counters of their buckets.
 const COUNTED_PER_MILLE: u64 = 200;
 /// Rows that one command counts.
 const ROWS_COUNTED_MAX: u32 = 5;

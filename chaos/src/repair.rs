@@ -24,14 +24,14 @@ use crate::{Checked, Violation};
 /// Number of datacenters per seed, and of steps with faults per datacenter.
 const DATACENTERS: u32 = 2;
 const STEPS: u32 = 250;
-/// Maximum number of rounds without faults until everything must be repaired.
+/// After the faults have ended, everything must be repaired within this number of rounds.
 const ROUNDS_MAX: u32 = 300;
 const OWN_VOLUMES: u32 = 8;
 const MIRRORS: u32 = 6;
 const CODES: [&str; 4] = ["001", "010", "002", "011"];
 const SIZE: u64 = 4096;
 const BUDGET: RepairBudget = RepairBudget { copies_max: 6, copies_per_node_max: 2 };
-/// Number of steps after which an absent node counts as silent, and as gone.
+/// The number of steps after which the planner sees an absent node as `Standing::Silent`, and as `Standing::Gone`.
 const SILENT_AFTER: u32 = 4;
 const GONE_AFTER: u32 = 12;
 

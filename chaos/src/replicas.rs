@@ -1,5 +1,6 @@
-//! Simulates a volume with two replicas in its datacenter, one on each node. It runs the production state machines of
-//! `meridian-volume-replicas` over models of files, syncs and calls. Sealing of such a volume is in `sealing`.
+//! Simulates a volume with two replicas, one on each of the two nodes of its datacenter. It runs the production state
+//! machines of `meridian-volume-replicas` over models of files, syncs and calls. Sealing of such a volume is in
+//! `sealing`.
 //!
 //! Bytes are counted and never stored. Invariants: a file contains what was synced, and the write in progress survives
 //! a crash either completely or not at all. Every call ends with a response or an error. A needle counts as stored only

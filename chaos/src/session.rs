@@ -6,8 +6,8 @@
 //! seen, or a version with a greater stamp. This also holds if the session learnt of the version from another session.
 //! A session's writes win over the versions that it has seen.
 //!
-//! Invariants: the expected minimum stamps come from responses and never from the token; restoring a disk ends all
-//! sessions, because the lost writes can't be shown again.
+//! Invariants: the checker takes the stamps that a session has seen from the responses, and never from the token under
+//! test. Restoring a disk from an older copy ends all sessions, because it loses writes that they may have seen.
 
 use std::collections::BTreeMap;
 

@@ -5,9 +5,9 @@
 //!
 //! Invariants: after a restart, a `StableView` starts at the locally committed times, and the reports that it had
 //! received are lost. A joining datacenter starts only after every member includes it in the stable times. It serves
-//! clients only once it has everything that the members had. Otherwise its writes would be concurrent with rows that
-//! the members have already removed. A version becomes reclaimable only when the version that replaced it is durable in
-//! every datacenter that must store it (reclaim-after-all-members).
+//! clients only once it has everything that the members had. If it served them earlier, its writes could be concurrent
+//! with deletes whose tombstones the members have already removed. A version becomes reclaimable only when the version
+//! that replaced it is durable in every datacenter that must store it (reclaim-after-all-members).
 
 use meridian_index::{Command, queries};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
@@ -130,8 +130,9 @@ impl World {
         if !subject.members.contains(&joining) {
             subject.members.push(joining);
             subject.stable.add_member(joining);
-            // Everything that all members had before the new datacenter joined is already stable, even if that stable
-            // time is not committed yet. So `check_reclaimable` must not expect those bytes in the new datacenter.
+            // The stable time for data (`passed`) was computed without the new datacenter, and the groups may commit it
+            // only later. The new datacenter need not have the bytes of the writes up to `passed` yet. So
+            // `check_reclaimable` must skip these writes.
             let passed = subject.stable.times().data;
             for group in &mut subject.groups {
                 group.reclaim_checked = group.reclaim_checked.max(passed);

@@ -4,7 +4,7 @@
 //! `node/replication`.
 //!
 //! Invariant (horizon-before-sweep): no committed row refers to a needle that was deleted before the commit. A
-//! datacenter whose disks were restored does not search for unused needles.
+//! datacenter whose disks were restored from an older copy does not search for unused needles.
 
 use std::collections::BTreeSet;
 

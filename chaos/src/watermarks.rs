@@ -2,7 +2,7 @@
 //! destroyed now. These writes must be newer than the watermarks that the other datacenters report (C12): W_meta for
 //! metadata, and W_data for bytes. The probe also ends the run when everything is fully replicated.
 //!
-//! Invariant: a probe changes nothing except the reports.
+//! Invariant: a probe changes nothing in the datacenters except the watermarks that they report.
 
 use meridian_index::queries;
 use meridian_replicator::meta_watermark;

@@ -4,7 +4,8 @@
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. Clients write, the log is
 //! trimmed as far as the webhook allows, and the receiver sometimes fails. The leader can be replaced at any step.
 //!
-//! Invariant: the events that the webhook must receive are derived only from the responses to the clients.
+//! Invariant: the check does not rely on the log to know which events the webhook must receive. It expects an event for
+//! each change that was acknowledged to a client.
 
 use std::collections::BTreeMap;
 

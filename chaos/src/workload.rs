@@ -82,8 +82,9 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Returns a placeholder attempt for a bucket deletion or home move whose coordinator is gone. The placeholder
-    /// holds no write freeze, so the proposal is refused.
+    /// A proposal that deletes a bucket or moves its home names the attempt that has frozen the bucket's writes. If the
+    /// coordinator of the operation is gone, the proposal names this placeholder instead. The placeholder holds no
+    /// write freeze, so the proposal is refused.
     fn no_attempt(&self) -> WriteFreezeAttempt {
         WriteFreezeAttempt { datacenter: id_of(self.datacenter), attempt: RequestId([0; 16]) }
     }

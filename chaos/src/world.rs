@@ -1,7 +1,8 @@
 //! The world of one run: its whole state, the queue of future events, and the loop that processes one event at a time.
 //!
 //! Each event is handled in the module that simulates the affected component. Invariants: events of the same
-//! millisecond are processed in the order in which they were scheduled; every event is in the trace.
+//! millisecond are processed in the order in which they were scheduled; every event is mixed into `trace`, a hash of
+//! the whole run.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -171,7 +172,7 @@ pub struct World {
     pub keys: Vec<ObjectKey>,
     pub partitions: usize,
     pub tally: Tally,
-    /// The number that `name` returned last. These numbers are unique, and identify calls, for example.
+    /// The number that `name` returned last. `name` issues unique numbers, which are used as ids, for example of calls.
     pub names: u64,
     /// The run is over: everything is fully replicated.
     pub converged: bool,

@@ -56,7 +56,8 @@ pub trait Membership: Send + Sync + 'static {
 
     /// Publishes a value of this node; the others receive it within a few gossip intervals.
     ///
-    /// # Errors `ValueError` names the limit that was exceeded.
+    /// # Errors
+    /// `ValueError` names the limit that was exceeded.
     fn set(&self, key: &str, value: &str) -> Result<(), ValueError>;
 }
 

@@ -4,8 +4,8 @@
 //! Only datagrams that were decrypted and authenticated reach this module, so that an outsider can't move a window or
 //! fill the memory.
 
-/// The size of the window. A late datagram is accepted only if its sequence number is less than this far below the
-/// greatest one seen.
+/// The size of the window. A late datagram is accepted only if the difference between the greatest sequence number seen
+/// and its own is less than this size.
 pub(crate) const WINDOW_LENGTH: u64 = u128::BITS as u64;
 
 /// The sequences seen from one sender in one of its boots.

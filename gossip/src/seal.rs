@@ -217,7 +217,8 @@ impl Opener {
 
     /// Returns the message of a datagram; `None` for a part that is not the last. Overwrites `datagram`.
     ///
-    /// # Errors `DropReason` says why the datagram is dropped.
+    /// # Errors
+    /// `DropReason` says why the datagram is dropped.
     pub(crate) fn open(&mut self, now: Timestamp, datagram: &mut [u8]) -> Result<Option<Vec<u8>>, DropReason> {
         if datagram.len() > DATAGRAM_SIZE_MAX {
             return Err(DropReason::Oversize);

@@ -45,9 +45,9 @@ const START_EMPTY: &str = "all disks of this datacenter that have responded are 
     other datacenters";
 
 /// How long a node with an empty disk waits for a response from a datacenter that might remember it. The wait ends
-/// early if all datacenters have responded. After the wait, the node assumes that its datacenter is new, but only if it
-/// has the founding mark (`founders-bootstrap`). That is a file that `meridian init` writes and that is deleted after
-/// the first confirmed boot.
+/// early if all datacenters have responded. If the wait times out, the node assumes that its datacenter is new, but
+/// only if it has the founding mark (`founders-bootstrap`). The mark is a file that `meridian init` writes and that is
+/// deleted after the first confirmed boot.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
 
 /// The error with which a removed node stops. If removed nodes could start, several of them could form a second
@@ -143,7 +143,8 @@ pub struct ConfirmedBoot {
 
 /// Whether a datacenter is founded again.
 enum Founding {
-    /// The datacenter is not founded again, or that was decided earlier.
+    /// No new founding is needed. Either the datacenter is not founded again, or this node has already decided to found
+    /// it again.
     No,
     /// All nodes that have responded have empty disks. The decision waits for the nodes in this set.
     Awaits(BTreeSet<NodeId>),
@@ -160,7 +161,8 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
     }
     let begun = reports.foundings.values().copied().max();
     let remembered = match (reports.remembered, begun) {
-        // All nodes found the datacenter under the same incarnation, which no node has used before.
+        // All nodes must use the same new incarnation, which no node has used before. If another node has already begun
+        // the founding, use its incarnation. `Identity::found_again` adds 1 to the value that is chosen here.
         (Some(boot), begun) => {
             let last = boot.incarnation.max(reports.incarnation);
             let begun = begun.filter(|begun| *begun > boot.incarnation).map(|begun| Incarnation(begun.0 - 1));
@@ -194,8 +196,9 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
 /// Calls the other nodes until enough of them have confirmed this boot. If another node has a newer cluster map, `map`
 /// and `config` adopt it, and the nodes that it names are queried.
 ///
-/// # Errors If the disk was restored from an older copy or replaced, if the node was removed from its datacenter, or if
-/// too few nodes respond within `JOIN_WAIT_MS_MAX`.
+/// # Errors
+/// If the disk was restored from an older copy or replaced, if the node was removed from its datacenter, or if too few
+/// nodes respond within `JOIN_WAIT_MS_MAX`.
 pub async fn confirm(
     (config, map): (&mut NodeConfig, &mut ClusterMap),
     (timings, tls, members): (LinkTimings, &TlsIdentity, &Members),

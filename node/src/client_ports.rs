@@ -25,7 +25,8 @@ pub struct ClientPorts {
 impl ClientPorts {
     /// Reads the certificate and opens the log, if they are configured.
     ///
-    /// # Errors If a file can't be opened or is invalid. The message is one line that names the file and says how to
+    /// # Errors
+    /// If a file can't be opened or is invalid. The message is one line that names the file and says how to
     /// correct the problem.
     pub fn open(config: &NodeConfig) -> Result<Self, ConfigError> {
         let open = |section: &AccessLogSection| {

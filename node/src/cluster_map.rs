@@ -2,8 +2,8 @@
 //! the committed cluster maps, or from `node.toml` until those exist.
 //!
 //! `node.toml` remains authoritative for two kinds of addresses: this node's own addresses, and the addresses of the
-//! other nodes that the file lists. The address of another node may point to a proxy, and the committed maps do not
-//! know about proxies.
+//! other nodes that the file lists. The reason is that the file may give the address of a proxy for another node, and
+//! the committed maps do not contain proxies.
 //!
 //! Invariants: a map is replaced only by a newer one; a datacenter that was forgotten does not come back; this node is
 //! always among the nodes of its datacenter.
@@ -176,10 +176,10 @@ impl ClusterMap {
         datacenter
     }
 
-    /// The map that the control group commits if it has none. It is built from the configuration of this datacenter. A
-    /// datacenter that is founded again after losing all disks uses the map that the other datacenters remember
-    /// instead. The version of that map is raised above every version that the other datacenters may have received.
-    /// `None` for a node that was added later and knows no map.
+    /// The first map of this datacenter, which the control group commits if it has no map yet. It is normally built
+    /// from the configuration. If the datacenter has lost all disks and creates its raft groups again, it uses its last
+    /// map instead, which the other datacenters still have. The version of that map is raised above every version that
+    /// the other datacenters may have received. `None` for a node that was added later and knows no map.
     pub fn first(&self) -> Option<DatacenterMap> {
         let again = self.own().map(|map| DatacenterMap { version: map.version + MAP_VERSIONS_SKIPPED, ..map.clone() });
         again.or_else(|| self.configured_map())

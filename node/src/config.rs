@@ -164,8 +164,8 @@ impl Default for LimitsSection {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimingSection {
-    /// Maximum clock skew. A replicated mutation whose stamp is further in the future is held back. A node whose clock
-    /// is off by more refuses writes.
+    /// Maximum clock skew. A replicated mutation is held back if its stamp is more than this far in the future. A node
+    /// refuses writes if the error of its own clock exceeds this limit.
     pub clock_skew_ms_max: u64,
     pub raft_heartbeat_ms: u64,
     pub raft_election_ms_min: u64,

@@ -1,5 +1,5 @@
 //! `meridian dev`: runs a whole cluster in one process. The nodes use sockets, raft, gossip, mTLS and RocksDB in the
-//! same way as `meridian node`. They share only one block cache and one write-buffer budget.
+//! same way as `meridian node`. The nodes share nothing except the block cache and the write-buffer budget of RocksDB.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -8,8 +8,8 @@
 //! disabled = false    a disabled key neither encrypts nor decrypts
 //! ```
 //!
-//! The file contains no secret: each version is derived from the cluster's key, which is the same in every datacenter.
-//! So a node can decrypt data of a key that its own list does not have yet.
+//! The file contains no secret. The secret of each key version is derived from the cluster key, which is the same in
+//! every datacenter. So a node can decrypt an object even if the object's key id is not yet in the node's own list.
 //!
 //! Invariants: the number of versions only grows; a key is never removed, only disabled; the built-in key (`aws/s3`)
 //! always exists; if a list can't be read, the previous one stays in force.

@@ -61,9 +61,11 @@ impl ClusterFiles {
     }
 
     /// The nodes of the new datacenter with their addresses. The plan may omit the host only if all existing nodes use
-    /// `127.0.0.1`. If existing nodes use the same host, the default ports follow theirs.
+    /// `127.0.0.1`. If the new nodes share their host with existing nodes, their default ports begin above the ports of
+    /// the existing nodes.
     ///
-    /// # Errors `UsageError` if the plan is invalid or incomplete, or if the directory of a new node exists already.
+    /// # Errors
+    /// `UsageError` if the plan is invalid or incomplete, or if the directory of a new node exists already.
     pub fn entry(&self, plan: &DatacenterPlan) -> Result<DatacenterEntry> {
         let refused = |problem: String| anyhow::Error::from(UsageError(problem));
         if plan.nodes == 0 || plan.nodes > NODES_MAX {

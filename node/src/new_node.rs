@@ -1,7 +1,8 @@
 //! Writes the directory of a node that is added to a running cluster, as `meridian init` does for the first nodes.
 //!
-//! The directory is written into the cluster directory, which contains the CA's key. Settings and secrets are copied
-//! from another node of the cluster. The list of the datacenter's nodes comes from the running cluster.
+//! The node's directory is created inside the *cluster directory*: the directory that `meridian init` wrote, which
+//! contains the CA's key. Settings and secrets are copied from another node of the cluster. The list of the
+//! datacenter's nodes comes from the running cluster.
 //!
 //! Invariants: nothing that exists is overwritten, except `ready.json`, to which the new node is added; every file is
 //! accessible only to its owner.
@@ -42,7 +43,8 @@ impl ModelNode {
     /// Finds a node whose `node.toml` is still in the cluster directory, preferably in the datacenter at index
     /// `preferred`.
     ///
-    /// # Errors `UsageError` if the directory contains no CA key, or no `node.toml` of any node.
+    /// # Errors
+    /// `UsageError` if the directory contains no CA key, or no `node.toml` of any node.
     pub fn find(path: &Path, ready: &ReadyFile, preferred: Option<usize>) -> Result<Self> {
         if !path.join("ca/ca.key").exists() {
             let path = path.display();

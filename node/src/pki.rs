@@ -52,8 +52,8 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// A certificate for the client ports, valid for `names`: addresses or DNS names. It is not a node's certificate:
-    /// other nodes accept it neither from a client nor from a server.
+    /// A certificate for the client ports, valid for `names`: addresses or DNS names. It can't be used for connections
+    /// between nodes: a node rejects a peer that presents it, whether the peer is the TLS client or the TLS server.
     pub fn issue_for_clients(&self, names: Vec<String>) -> Result<NodeCertificate> {
         let key = KeyPair::generate().context("make a key for the client ports")?;
         let mut params = CertificateParams::new(names).context("name the client ports")?;

@@ -84,7 +84,7 @@ impl Restart {
 }
 
 /// Stops the nodes and starts the program again. Returns only if that fails, or if the process has received a signal to
-/// stop. In that case there is no restart, because `exec` would lose the signal.
+/// stop. After such a signal there is no restart, because `exec` would lose the signal.
 ///
 /// # Errors
 /// When the program can't be started.

@@ -4,8 +4,9 @@
 //! The hlc-gen crate, in its manual mode, is the underlying counter. The guard adds four things. It keeps an upper
 //! bound that is persisted in advance, so that stamps never decrease over a restart. When the logical counter of a
 //! timestamp overflows, it advances the millisecond part. It limits how far another datacenter's clock may advance this
-//! one. And it refuses to stamp when the wall clock can't be trusted. The guard reads no clock and writes no file: the
-//! shell passes in `wall` (of which only the milliseconds count) and persists the bound.
+//! one. And it refuses to stamp when the wall clock can't be trusted. The guard reads no clock and writes no file: its
+//! caller (the shell) passes in the wall clock time as `wall`, and persists the bound. Only the millisecond part of
+//! `wall` is used.
 //!
 //! ```text
 //!   ≤ last ──────── next stamp ──────── bound (durable) ──────── wall + skew/2 (most that may become durable)
@@ -169,7 +170,8 @@ impl<P: Plant> ClockGuard<P> {
     }
 
     /// Merges a stamp of another datacenter, unless it is further ahead of `wall` than allowed. In that case the stream
-    /// is held, because one wrong clock must not advance all others (stamps-below-durable-bound).
+    /// of changes from that datacenter stops at the entry with this stamp (it is held), because one wrong clock must
+    /// not advance all others (stamps-below-durable-bound).
     ///
     /// # Errors
     /// `Skewed`: nothing was merged.

@@ -1,5 +1,7 @@
-//! How two datacenters compare the rows of a partition while both of them are written to. They compare fingerprints of
-//! key ranges at a point that both have passed. Ranges that differ are divided until the differing rows are found.
+//! How two datacenters compare the rows of a partition while both of them are written to. They compare fingerprints
+//! (sums of row hashes) of key ranges. The comparison covers only the writes that both datacenters have applied. These
+//! writes define the comparison point, which is derived from the position of each datacenter (`ReplicaPosition`).
+//! Ranges that differ are divided until the differing rows are found.
 //!
 //! This module does not interpret rows: keys and contents are bytes. The index defines the content of a row, and
 //! decides whether a difference is real (`meridian_index::Comparison`).
@@ -23,7 +25,8 @@ pub struct ReplicaPosition {
     /// For each origin datacenter, the timestamp up to which all of its writes are applied. The map includes the local
     /// datacenter.
     pub applied: BTreeMap<DatacenterId, Timestamp>,
-    /// Tombstones at or below this may be removed: every member has them.
+    /// The settled time. Tombstones stamped at or below this time may be removed, because every datacenter has applied
+    /// them.
     pub settled: Timestamp,
 }
 

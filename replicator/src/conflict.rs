@@ -2,8 +2,8 @@
 //! the two were concurrent.
 //!
 //! This module does not merge rows. The index merges them, using the results of these functions. Invariants:
-//! `precedence` is a total order on stamps, so every datacenter picks the same winner; concurrency is read from
-//! cursors, never from stamps (concurrency-without-clocks).
+//! `precedence` is a total order on stamps, so every datacenter picks the same winner; whether two mutations were
+//! concurrent is decided from replication cursors, never from stamps (concurrency-without-clocks).
 
 use std::cmp::Ordering;
 
@@ -33,12 +33,13 @@ pub fn precedence(plant: impl Plant, existing: Stamp, incoming: Stamp) -> Preced
     }
 }
 
-/// Whether two mutations were concurrent. They were if the winner's origin had not yet applied the loser when it
-/// applied the winner (concurrency-without-clocks).
+/// Whether two mutations were concurrent. The origin of a mutation is the datacenter that accepted it. The two are
+/// concurrent if the winner's origin accepted the winner before it had applied the loser (concurrency-without-clocks).
 ///
-/// `winner_cursors` are the cursors in the winner's log entry. `loser` is the position of the loser in the log of
-/// `loser_origin`. Two mutations of one origin are never concurrent; call this only for two different origins, because
-/// a mutation's cursor vector need not include its own origin.
+/// `winner_cursors` are the cursors in the winner's log entry: they show how far its origin had applied the logs of the
+/// other datacenters. `loser` is the position of the loser in the log of `loser_origin`. Two mutations of one origin
+/// are never concurrent; call this only for two different origins, because a mutation's cursor vector need not include
+/// its own origin.
 pub fn is_concurrent(winner_cursors: &CursorVector, loser_origin: DatacenterId, loser: OriginCursor) -> bool {
     winner_cursors.get(loser_origin) < loser
 }

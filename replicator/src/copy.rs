@@ -1,7 +1,8 @@
 //! The copy of one partition from another datacenter, as a state machine (absence-is-merged).
 //!
-//! The shell performs one effect at a time and returns one event for it. The `CopyStage` that is committed in the
-//! partition determines the next step of the copy, so that a new leader or a restarted node continues it.
+//! The shell (the code that does the I/O) performs one effect at a time and returns one event for it. A member is
+//! another datacenter of the cluster. The `CopyStage` that is committed in the partition determines the next step of
+//! the copy, so that a new leader or a restarted node continues it.
 //!
 //! ```text
 //!   Rows ──────────────────▶ Merged ─────────▶ Logs ───────────────▶ Done
@@ -12,11 +13,12 @@
 //!      merged
 //! ```
 //!
-//! Step 1 comes first because of tombstones. A member drops a tombstone once all members that it knows have reported
-//! that they have it. A member may not know this datacenter yet, or may still rely on reports from before this
-//! datacenter lost its state. Such a member could drop the tombstone of a key that is in the copied rows, and the key
-//! would then reappear permanently (silent-member-counts-zero). A datacenter that has kept its state skips step 1,
-//! because its reported positions are still correct.
+//! In step 1, every member records that this datacenter has received nothing yet. This step comes first because of
+//! tombstones. A member drops a tombstone once all members that it knows have reported that they have it. A member may
+//! not know this datacenter yet, or may still rely on reports from before this datacenter lost its state. If a key is
+//! deleted after its row was copied, such a member could drop the tombstone before this datacenter has received it. The
+//! deleted key would then remain here permanently (silent-member-counts-zero). A datacenter that has kept its state
+//! skips step 1, because its reported positions are still correct.
 //!
 //! Invariants: no part is read before all members have confirmed step 1; the cursors move only after the last part;
 //! each requested part follows the last committed one, whichever member it comes from; after a failure the copy moves

@@ -1,6 +1,7 @@
-//! Cursors: how far one datacenter has durably applied another's log of a partition. Each mutation carries a vector of
-//! them, which shows exactly which other mutations its origin had applied. So concurrency never has to be inferred from
-//! stamps (concurrency-without-clocks).
+//! Cursors: how far one datacenter has durably applied another's log of a partition. The datacenter that wrote a log is
+//! its origin. Each mutation carries a vector of cursors. The vector shows exactly which other mutations the origin had
+//! applied when it made this mutation. So concurrency never has to be inferred from stamps
+//! (concurrency-without-clocks).
 //!
 //! `check_batch`, not this module, checks whether a cursor may advance. Invariants: a vector is sorted by datacenter,
 //! and has no duplicates and no zero cursors, even after decoding. So equal vectors have equal bytes. `advance` never
@@ -11,8 +12,8 @@ use std::fmt;
 use meridian_types::{DatacenterId, Incarnation, LogPosition, Sequence, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// A position in an origin's log without its hash, ordered by (incarnation, sequence). The default means that nothing
-/// is applied.
+/// A position in an origin's log, ordered by (incarnation, sequence). Unlike `LogPosition`, it contains no hash. The
+/// default means that nothing is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct OriginCursor {
     pub incarnation: Incarnation,

@@ -15,9 +15,10 @@
 //!
 //! A receiver that does not respond, or that reports an internal error, is tried again for as long as the log keeps the
 //! events. If a receiver refuses a request, the events of that request are resent one by one. An event that it refuses
-//! `REFUSALS_MAX` times is skipped and counted, so that it does not block all later events. Events are read again for
-//! each attempt, so that an unreachable receiver costs no memory, and the log may remove entries that it has kept for
-//! too long.
+//! `REFUSALS_MAX` times is skipped and counted, so that it does not block all later events. Events are not kept in
+//! memory between attempts: each attempt reads them from the log again. An unreachable receiver therefore costs no
+//! memory. Entries that have been kept for too long may be removed from the log between two attempts. They are counted
+//! as missed.
 //!
 //! Invariants: the progress passes an event only when it was accepted or skipped; requests are sent in the order of the
 //! log, and each request is sent only after the response to the previous one, so that the events of a key arrive in

@@ -1,9 +1,9 @@
 //! What would be lost with a datacenter: everything of which it has the only complete copy.
 //!
 //! The figures are computed only from reports. A datacenter reports the writes that it has acknowledged, and each
-//! destination reports which of them it has completely (status-from-destination). A datacenter that has lost its disks
-//! counts as having only the data that it reports as restored. Until it has restored the rest, another datacenter may
-//! hold the only copy of its writes (`lost-disks-hold-nothing`).
+//! destination reports for which of them it has both the row and the bytes (status-from-destination). A datacenter that
+//! has lost its disks counts as having only the data that it reports as restored. Until it has restored the rest,
+//! another datacenter may hold the only copy of its writes (`lost-disks-hold-nothing`).
 //!
 //! Invariants: all figures are upper bounds for the writes that any report mentions; a datacenter without a report
 //! counts as having nothing. A datacenter may have acknowledged more writes between its last report and its
@@ -61,7 +61,8 @@ pub struct Exposed {
     /// Bytes of its volumes that another datacenter has to mirror and does not have yet.
     pub missing_bytes: Vec<(DatacenterId, u64)>,
     pub unmirrored_bytes: u64,
-    /// The writes and bytes of datacenters whose disks were lost, for which this datacenter has the only copy.
+    /// The writes and bytes that came from datacenters whose disks were lost, and that now exist only in this
+    /// datacenter.
     pub returning_writes: u64,
     pub returning_bytes: u64,
 }
@@ -84,8 +85,9 @@ pub fn exposed_planted<P: Plant>(
         others.iter().map(|(other, report)| (*other, report.sources.get(&id).unwrap_or(&nothing))).collect();
     let shall_have = |other: &DatacenterId| own.mirrored_to.get(other).copied().unwrap_or(0);
     // A destination's `durable` position covers only the bytes that this destination has to mirror. If every
-    // destination mirrors every volume, the most advanced one decides. Otherwise a write is complete elsewhere only
-    // once all destinations have passed it.
+    // destination mirrors every volume, a write is complete elsewhere once any of these positions has reached it.
+    // Otherwise it is unknown which destination mirrors the write's bytes, so all of the positions must have reached
+    // it.
     let is_uniform = copies.iter().all(|(other, _)| shall_have(other) == own.volume_bytes);
     let whole = |partition: &PartitionId| {
         let sequences = copies.iter().map(|(_, copies)| copies.durable.get(partition).copied().unwrap_or(0));

@@ -1,8 +1,9 @@
 //! Determines when no running read can need replaced data any more. *Stable-data* is the time up to which every
 //! datacenter has all writes, including their bytes.
 //!
-//! A read that begins after a row was replaced everywhere finds the new row. A read that began earlier may continue for
-//! a limited time (`READ_AFTER_REPLACEMENT_MS_MAX`), so bytes are deleted that much later than stable-data allows.
+//! A read that begins after a row was replaced everywhere finds the new row. A read that began earlier may continue
+//! with the old bytes for at most `READ_AFTER_REPLACEMENT_MS_MAX`. The old bytes are therefore kept for at least this
+//! long after stable-data has passed the replacement.
 //!
 //! Invariant: the value that `advance` returns was recorded at least `READ_AFTER_REPLACEMENT_MS_MAX + MARGIN_MS` ago.
 
@@ -25,8 +26,8 @@ pub struct FinishedReads {
 }
 
 impl FinishedReads {
-    /// Records the current stable-data. Returns the newest recorded value that was already known when the oldest read
-    /// that may still be running began.
+    /// Records the current stable-data. Returns the newest value that was recorded longer ago than a read of replaced
+    /// data can last. No running read needs data that was replaced up to the returned time.
     pub fn advance(&mut self, now_ms: u64, stable_data: Timestamp) -> Timestamp {
         let is_new = self.noted.back().is_none_or(|(_, last)| *last < stable_data);
         let is_due = self.noted.back().is_none_or(|(at_ms, _)| now_ms >= at_ms + RESOLUTION_MS);

@@ -1,9 +1,10 @@
 //! The entries of the replication log and their durable form (docs/formats/log-entry.md).
 //!
-//! An entry is a record of kind `LogEntry`. It contains its stamp, its position, the cursors of its partition at its
-//! origin, the mutation as the index encoded it, and the trace context of a sampled write. Every datacenter stores and
-//! forwards the same bytes, because the chained hash of a position covers them (rollback-detected). This module does
-//! not interpret mutations.
+//! An entry is a record of kind `LogEntry`. It contains a stamp, a log position, cursors, the mutation as the index
+//! encoded it, and the trace context if the write was sampled. The cursors show how far the origin (the datacenter that
+//! wrote the entry) had applied the other datacenters' logs of the same partition. Every datacenter stores and forwards
+//! the same bytes, because the chained hash of a position covers them (rollback-detected). This module does not
+//! interpret mutations.
 //!
 //! Invariants: encoding is a function of the entry alone; bytes that fail the checksum or have trailing data are
 //! refused.

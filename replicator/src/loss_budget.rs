@@ -1,9 +1,10 @@
 //! The loss budget of a bucket: how much of its newest writes may be lost with the datacenter that accepted them
 //! (`loss-within-budget`).
 //!
-//! A write is acknowledged at once while another datacenter has everything that is older than the budget. Otherwise it
-//! waits until another datacenter has the write itself. Below, W_data is the data watermark: the time up to which the
-//! other datacenter has all writes, including their bytes.
+//! The budget is a time span, such as 30 seconds. A write is acknowledged at once if another datacenter already has all
+//! writes that are older than this time span. Otherwise the acknowledgement waits until another datacenter has the
+//! write itself. Below, W_data is the data watermark: the time up to which the other datacenter has all writes,
+//! including their bytes.
 //!
 //! ```text
 //!        W_data of the other datacenter            now
@@ -15,8 +16,8 @@
 //! budget does not limit the age of a lost write: a write that was acknowledged just before the link failed keeps aging
 //! until the link is restored, or the datacenter is lost.
 //!
-//! Invariant: the lag grows while no report arrives, because it is the time from the reported W_data until now. It is
-//! never the lag at the time of the report.
+//! Invariant: the lag that is compared with the budget is the time from the last reported W_data until now, and never
+//! until the time of that report. So the lag grows while no report arrives.
 
 use std::fmt;
 use std::str::FromStr;

@@ -3,8 +3,9 @@
 //!
 //! With each request, a destination reports its data watermark (W_data): the time up to which it has all writes,
 //! including their bytes. It reports no watermark if something other than its speed holds it back, such as a held
-//! stream. The destination's *speed* is the rate at which the number of bytes written up to its W_data grows. Its *lag*
-//! is the age of the oldest chunk that it does not have yet.
+//! stream. From each W_data, the source computes how many of its written bytes the destination has. The destination's
+//! *speed* is the rate at which this number grows. The destination's *lag* is the age of the oldest chunk that it does
+//! not have yet.
 //!
 //! When the lag exceeds `LAG_MS_FREE`, the source queues the chunks of all writers. The chunks leave the queue (*pass*)
 //! in order, at a multiple of the destination's speed, however many clients write. The multiple falls as the
@@ -37,7 +38,7 @@ use meridian_types::DatacenterId;
 /// A lag up to this is normal: it is the time needed to close timestamps and to report them.
 pub const LAG_MS_FREE: u64 = 2_000;
 /// The target backlog, as the time that a destination needs to fetch it. At this backlog, chunks pass at exactly the
-/// destination's speed, and its W_data is behind by this time plus a second.
+/// destination's speed, and the destination's W_data is `BACKLOG_MS` plus one second old.
 const BACKLOG_MS: u64 = 2_000;
 /// The longest that one chunk waits. Clients time out after a minute without a response.
 pub const WAIT_MS_MAX: u64 = 10_000;
@@ -55,7 +56,7 @@ const STEPS_MIN: usize = 4;
 /// A destination's speed counts as at least this many bytes per second, however slow it is. Chunks pass at half of this
 /// rate or faster.
 const SPEED_MIN: u64 = 256 << 10;
-/// A fixed cost, in bytes, that is added to the size of each chunk. It accounts for the chunk's entries and for the
+/// A fixed cost, in bytes, that is added to the size of each chunk. It accounts for the chunk's log entries and for the
 /// work that every chunk causes.
 const CHUNK_COST: u64 = 4 << 10;
 const POINT_MS: u64 = 100;

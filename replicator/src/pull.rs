@@ -1,10 +1,10 @@
 //! Decides how a source responds to a pull of its log. This is the one function that detects a log that was rolled back
 //! (rollback-detected).
 //!
-//! This module reads no log: the caller looks up the hash at the peer's cursor. Invariant: entries are served only
-//! after a position that this log itself holds. If the source's disks were restored from an older copy, the source
-//! reuses sequence numbers for new entries. The check prevents a peer with a cursor from before the restore from
-//! skipping these entries.
+//! This module reads no log: the caller looks up the hash at the peer's cursor. Invariant: a peer is served only if its
+//! cursor is a position in this log. If the source's disks were restored from an older copy, the source reuses sequence
+//! numbers for new entries. The check prevents a peer with a cursor from before the restore from skipping these
+//! entries.
 
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Sound};
 

@@ -1,6 +1,6 @@
-//! A limit on bytes per second as a token bucket that may go into debt: received bytes are counted, and the next
-//! request waits until the debt is paid. So no response has to be truncated, and the average holds whatever the sizes
-//! are.
+//! Limits the bytes received per second with a token bucket. Received bytes are subtracted from the bucket, even if its
+//! balance becomes negative (a debt). The next request waits until the debt is paid. So no response has to be
+//! truncated, and the average rate stays within the limit for responses of any size.
 //!
 //! This module reads no clock: the caller passes a monotonic time in milliseconds. Invariants: in any time span, the
 //! bytes received for admitted requests are at most the rate times the span, plus one burst, plus one response; a clock

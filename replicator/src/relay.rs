@@ -1,9 +1,9 @@
 //! Relays: a member that can't reach an origin gets the origin's log and bytes from another member
 //! (`any-member-relays`).
 //!
-//! `RelayChoice` decides for one origin where to pull from. The shell informs it which calls succeeded and what the
-//! other members have reported, and performs the calls. `relayed_head` computes the log head that a relay reports for a
-//! log that it passes on.
+//! `RelayChoice` decides for one origin where to pull from. The shell (the code that does the I/O) performs the calls.
+//! It informs `RelayChoice` which calls succeeded and what the other members have reported. `relayed_head` computes the
+//! log head that a relay reports for a log that it passes on.
 //!
 //! Invariants: an origin that responds is always preferred; a relay reports a log as complete only as far as it has
 //! applied that log itself, so that the watermarks of datacenters that pull through it are correct.
@@ -124,7 +124,8 @@ impl RelayChoice {
 
 /// The head of an origin's log as a relay reports it. The position is the last entry that the relay has applied, and
 /// the closed timestamp is the last one that the relay has applied from the origin. `own_closed` is the closed
-/// timestamp of the relay's own log. It says nothing about the origin's log, and only a planted bug uses it.
+/// timestamp of the relay's own log. It says nothing about the origin's log, and it is used only by a bug that tests
+/// inject deliberately (`Planted::RelayClosesLog`).
 pub fn relayed_head(plant: impl Plant, applied: &Cursor, own_closed: Timestamp) -> LogHead {
     let closed = applied.applied_through;
     let closed = if plant.has(Planted::RelayClosesLog) { closed.max(own_closed) } else { closed };

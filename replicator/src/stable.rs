@@ -7,17 +7,20 @@
 //! may be too small but never too large. This module fetches and stores nothing.
 //!
 //! ```text
-//!   settled ≤ data, meta ≤ every report
-//!      │        │     └ all have the mutations            (W_meta)
-//!      │        └ all have the bytes that they mirror     (W_data): superseded bytes may be deleted
-//!      └ all have what any member wrote before it had these: tombstones and cursors of rows may be deleted
+//!   time      for the writes stamped up to this time, every member has   what may then be deleted
+//!   meta      the mutations (W_meta)
+//!   data      the mutations, and the bytes that it mirrors (W_data)      superseded bytes
+//!   settled   the mutations, and all mutations concurrent with them      tombstones and cursors of rows
 //! ```
+//!
+//! `meta` is also called stable-meta. Neither `data` nor `settled` exceeds it.
 //!
 //! Tombstones are deleted at `settled` and not at `meta`, for this reason. A write that is concurrent with a tombstone
 //! may have a greater stamp, and so may still be in transit when all members have the tombstone. When that write
 //! arrives, the tombstone's row is needed to determine that the two were concurrent (concurrency-without-clocks). A
-//! member that has applied the tombstone writes nothing more that is concurrent with it. So once stable-meta has passed
-//! everything that the members had stamped when they reported, no such write is left (docs/adr/0016).
+//! member that has applied the tombstone writes nothing more that is concurrent with it. So every concurrent write was
+//! stamped before its member reported that it has the tombstone. Each report contains the member's newest stamp. Once
+//! stable-meta has passed all of these stamps, no concurrent write is still in transit (docs/adr/0016).
 //!
 //! Invariants: the times only move forward; a member that has not reported counts as zero, also one that was just
 //! added; a report that is lower than the member's previous one is accepted.

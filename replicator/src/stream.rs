@@ -1,11 +1,15 @@
-//! One metadata stream as a state machine: the log of one origin, pulled from a source, applied to one partition.
+//! One metadata stream as a state machine: it pulls the log of one datacenter and applies it to one partition. The
+//! datacenter that wrote the log is the origin. The datacenter that serves it is the source: the origin itself, or a
+//! datacenter that relays its log.
 //!
-//! The shell feeds events to `step` and performs the effects: it pulls, proposes, sets timers and shows the state. It
-//! gives every call a deadline, so each `Pull` and each `Propose` ends in exactly one event. The source paces idle
-//! pulls: it delays its response while it has nothing new. This module reads no clock and applies nothing.
+//! The shell (the code that does the I/O) feeds events to `step` and performs the effects: it pulls, proposes, sets
+//! timers and shows the state. It gives every call a deadline, so each `Pull` and each `Propose` ends in exactly one
+//! event. The source paces idle pulls: it delays its response while it has nothing new. This module reads no clock and
+//! applies nothing.
 //!
-//! The stream pulls ahead of the apply: the next pull starts after what has been *received*, while earlier batches are
-//! still being proposed, so that a write does not wait for the commit of the one before it.
+//! The stream pulls new batches while earlier batches are still being proposed. The next pull starts after the last
+//! entry that was *received*, even if that entry is not applied yet. So a write does not wait for the commit of the one
+//! before it.
 //!
 //! ```text
 //!   Stopped ─ Started ─▶ Running: one pull, and up to BATCHES_IN_FLIGHT_MAX proposals, oldest first
@@ -21,7 +25,8 @@
 //! - A batch is proposed only if it follows everything proposed before it (`check_batch`); the partition's `apply`
 //!   accepts it only if it starts at the applied cursor (entry-never-skipped). After any failure the stream falls back
 //!   to the committed cursor.
-//! - After a failure nothing is pulled ahead: a held stream tries one batch at a time.
+//! - After a failure the stream does not pull ahead. It tries one batch at a time until it makes progress. This also
+//!   applies to a held stream, which has stopped at an entry that can't be applied.
 //! - A failure stays visible, with its reason, until the stream has made progress: a retry alone does not clear it.
 
 use std::collections::VecDeque;

@@ -47,8 +47,8 @@ pub struct VolumeReport {
     /// No append will follow. Once all bytes below `committed` are durable here, the volume no longer bounds the
     /// watermark.
     pub sealed: bool,
-    /// Whether the volume's mirror set includes this datacenter. It is false if the mirror is assigned to another node
-    /// of this datacenter.
+    /// Whether this node mirrors the volume. It is false if the volume has no mirror in this datacenter, or if the
+    /// mirror is assigned to another node of this datacenter.
     pub mirrored_here: bool,
 }
 
@@ -97,9 +97,9 @@ impl<P: Plant> DataWatermark<P> {
         self.advance();
     }
 
-    /// Records a report of the source. A volume that it does not name stays counted as last reported. A volume that is
-    /// newly mirrored here counts from zero (closed-before-watermark); call `have` after this to report how much of it
-    /// is stored here.
+    /// Records a report of the source. A volume that it does not name stays counted as last reported. If a volume is
+    /// newly mirrored here, none of its bytes count as stored yet (closed-before-watermark). Call `have` afterwards to
+    /// record how much of it is stored here.
     pub fn report(&mut self, report: &RegistryReport) {
         for volume in &report.volumes {
             if self.plant.has(Planted::UnknownVolumeIgnored) && !self.volumes.contains_key(&volume.volume) {
@@ -121,9 +121,9 @@ impl<P: Plant> DataWatermark<P> {
         report.volumes.iter().any(begins)
     }
 
-    /// Lowers the watermark to `committed`. Call this when this node takes over mirrors that its watermark did not
-    /// cover so far (closed-before-watermark). The watermark that the datacenter has committed stays valid, because it
-    /// counted these mirrors on the nodes that held them before.
+    /// Lowers this node's watermark to the timestamp `committed`. Call this when this node takes over mirrors that its
+    /// watermark did not cover so far (closed-before-watermark). The committed watermark of the whole datacenter stays
+    /// valid, because the nodes that held these mirrors before included them in their watermarks.
     pub fn restart(&mut self, committed: Timestamp) {
         self.value = self.value.min(committed);
     }

@@ -57,8 +57,8 @@ struct Mutation {
     begun: Moment,
     ended: Option<Moment>,
     outcome: Outcome,
-    /// When a read in `datacenter` first returned another value although this mutation had ended before the read began.
-    /// Reads that begin afterwards must not return this mutation's value.
+    /// The end of the first read in `datacenter` that began after this mutation had ended, but returned another value.
+    /// Reads that begin after this moment must not return this mutation's value.
     overtaken: Option<Moment>,
 }
 

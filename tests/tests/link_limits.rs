@@ -53,8 +53,9 @@ async fn a_rate_limited_link_respects_its_limit_and_does_not_slow_others() -> Re
     let free = began.elapsed();
     reaches(&cluster, "dc-b").await?;
     let capped = began.elapsed();
-    // Allow one second less: the limit permits a burst of a quarter of a second, and the test does not wait for the
-    // last response.
+    // The transfer may take up to one second less than its size divided by the rate. The limit permits a burst of a
+    // quarter of a second. Also, the bytes of a response delay only the next request, so the last response adds no
+    // delay.
     let least = (OBJECT_BYTES * OBJECTS) as f64 / BYTES_PER_SECOND_MAX as f64 - 1.0;
     println!("{OBJECTS} objects of {OBJECT_BYTES} bytes: {free:?} without a cap, {capped:?} with one");
     ensure!(capped.as_secs_f64() > least, "{capped:?} is less than the cap allows");

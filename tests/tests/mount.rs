@@ -341,8 +341,9 @@ impl Program {
     }
 }
 
-/// Checks that no part of the 16 MiB write buffer has leaked. The buffer has room for two upload parts. So a write to
-/// each of two files must succeed while the store is frozen.
+/// Checks that no part of the 16 MiB write buffer has leaked. The buffer has room for two upload parts, and each file
+/// that is being written reserves one. So a write to each of two files must succeed while the store is frozen and no
+/// upload can free memory.
 async fn check_whole_budget(cluster: &Cluster, mount: &Mount) -> Result<()> {
     let mut program = Program::start(mount)?;
     program.run("one, other = (open(name, 'wb', 0) for name in ('one', 'other'))").await?;

@@ -43,8 +43,9 @@ const HEALED: Duration = Duration::from_secs(90);
 /// At the full size, the space must be returned within this time. The time starts when every datacenter has received
 /// the last delete.
 const RETURNED_AT_FULL_SIZE: Duration = Duration::from_secs(120);
-/// Tolerance for comparing the times of two listings on a busy machine. Each time is the fastest of several attempts. A
-/// listing that had to skip 20,000 tombstones would take ten times as long, so the test still detects it.
+/// Tolerance for comparing the durations of two listings on a busy machine. Each listing is repeated, and its shortest
+/// duration is used. A listing that had to skip 20,000 tombstones would take ten times as long, so the test still
+/// detects it.
 const LIST_NOISE: Duration = Duration::from_millis(2);
 /// Disk space that the metadata store may still occupy at the end, because a few deletes do not shrink its files. This
 /// allowance does not apply at the full size.
@@ -474,8 +475,8 @@ async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()
     cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
     a.delete(BUCKET, "deleted").await?;
     // Three rows are reclaimed: the draft, and both writes of the deleted key. Reclaim processes rows in the order in
-    // which they were superseded. The losing write of `report` comes before the last of the three, so reclaim has by
-    // then decided whether to keep it.
+    // which they were superseded. The losing write of `report` was superseded before the last of these three rows. So
+    // once three rows are reclaimed, reclaim has also decided whether to keep the losing write.
     let is_done = async || metric(cluster, "dc-c", "meridian_reclaimed_total").await.is_ok_and(|rows| rows >= 3.0);
     wait_until("reclaim in the datacenter that has the lost bytes", RETURNED, is_done).await?;
     all_reclaimed(cluster).await?;

@@ -41,7 +41,8 @@ async fn watermarks(cluster: &Cluster, to: &str) -> Result<(u64, u64)> {
     Ok((lag.meta, lag.data))
 }
 
-/// Measures how long dc-c needs to reach the current position of dc-b in the log entries and object data from dc-a.
+/// Reads how far the relay dc-b has received the log entries and the object data of dc-a. Then measures how long it
+/// takes until dc-c has received as much.
 async fn behind(cluster: &Cluster) -> Result<Duration> {
     let (meta, data) = watermarks(cluster, "dc-b").await?;
     let began = Instant::now();

@@ -112,8 +112,8 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     .await?;
     let moved: Vec<_> = before.iter().filter(|(volume, node)| now.get(volume) != Some(node)).collect();
     ensure!(moved.is_empty(), "whole mirrors were fetched again: {moved:?} are now at {now:?}");
-    // Other nodes took over the mirrors that grew during the reboot. The restarted node must delete its old files of
-    // these mirrors.
+    // While the node was down, other nodes took over those of its mirrors that were still growing. The restarted node
+    // must delete its old files of these mirrors.
     wait_until("replaced files being deleted", REPAIRED, async || {
         let Ok(volumes) = json(cluster, "dc-a-1", &["volume", "list"]) else { return false };
         let is_on = |volume: &&Value| {

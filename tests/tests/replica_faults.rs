@@ -244,8 +244,8 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--from", "dc-a", "--timeout", "1s"];
     let named = format!("the mirrors of node {holder}");
     let mut said = String::new();
-    // The error names the frozen node only after that node's partitions have new leaders. A minute later other nodes
-    // take over the mirrors, and the error no longer names it.
+    // Repeat the command, because its error names the frozen node only for a limited time. This time begins when that
+    // node's partitions have new leaders. It ends a minute later, when other nodes take over the mirrors.
     let waited = wait_until("the node being named", Duration::from_secs(40), async || {
         said = cluster
             .cli_at(via, &words)

@@ -260,8 +260,8 @@ async fn grow_again(cluster: &mut Cluster, written: &Written) -> Result<()> {
         cluster.join(new)?;
     }
     cluster.wait_ready().await?;
-    // Leaders are rebalanced only after every group has all its replicas. So once a new node leads, the groups are
-    // complete.
+    // Leaders are rebalanced only after every group has all its replicas. So once a new node leads a partition, every
+    // group has all its replicas again.
     let leads = |node: &&str| {
         let nodes = json(cluster, "dc-a-1", &["node", "list"]).unwrap_or_default();
         let listed = nodes.as_array().into_iter().flatten().find(|listed| listed["name"] == **node);

@@ -156,8 +156,8 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     cluster.stop("dc-a")?;
     copy(&data, &saved)?;
-    // The node starts only once between the copy and the restore. So the start from the restored copy gets the same
-    // boot counter as the start below, so the counter does not reveal the rollback.
+    // The node starts only once between the copy and the restore. That is the start below. The later start from the
+    // restored copy gets the same boot counter, so the counter does not reveal the rollback.
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     a.put(BUCKET, &forgotten, body("f")).await?;

@@ -1,6 +1,6 @@
 //! A client session moves between datacenters and never reads older data than before (rule `session-waits-for-token`).
-//! For this, the client sends the `x-meridian-token` of each response as `x-meridian-after` in its next request. The
-//! tests use real processes.
+//! Each response has a token in the header `x-meridian-token`, which identifies the writes that the client has seen.
+//! The client sends this token as `x-meridian-after` in its next request. The tests use real processes.
 
 use std::time::{Duration, Instant};
 

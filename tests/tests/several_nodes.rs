@@ -164,8 +164,8 @@ async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> 
 }
 
 /// One node is down while the other two accept writes. Those two then lose power, and one of them also loses its disk.
-/// The node with the new disk has forgotten the raft entries that it had acknowledged. It must not form a majority with
-/// the node that was down.
+/// The node with the new disk has forgotten the raft entries that it had acknowledged. The node that was down never
+/// received them. These two nodes must not form a majority, because the entries would then be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Result<()> {
     const ROUNDS: usize = 24;
@@ -212,8 +212,9 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
     read(&cluster, behind, 0..OBJECTS + 20).await
 }
 
-/// The default replica code keeps a second copy on another node. The last bytes of the failed node's volumes are
-/// readable only after these volumes are sealed. Until then, no remaining node knows that those bytes are committed.
+/// The default replica code keeps a second copy on another node. When the primary of a volume fails, the secondary may
+/// not know yet that the last appends are committed. These appends become readable only after the volume is sealed, so
+/// the test retries its reads.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_objects_stay_readable_without_one_node() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { code: None, ..options() }).await?;

@@ -18,8 +18,8 @@ const WRITERS: usize = 16;
 /// written.
 const ATTEMPTS_MAX: usize = 20;
 const BLOBS: usize = 6000;
-/// In the first half of the blobs, every `KEPT`-th blob is kept. All others are deleted, so volumes without a kept blob
-/// become empty.
+/// In the first half of the blobs, every `KEPT`-th blob is kept. The rest of that half and the whole second half are
+/// deleted, so some volumes become empty.
 const KEPT: usize = 1000;
 
 fn is_kept(index: usize) -> bool {

@@ -3,7 +3,7 @@
 //! The previous release is the commit in `tests/previous-release`. It is the newest release whose feature level is
 //! lower than that of this build. A feature level is the version of the commands and rows that a binary understands.
 //! The previous binary also creates the files of the cluster, as in a real installation. After each release, put the
-//! commit of that release into the file.
+//! commit of that release into `tests/previous-release`.
 //!
 //! Invariants: no acknowledged object is ever missing or wrong at any node; every request is served by some node.
 

@@ -70,8 +70,9 @@ pub enum LostDisks {
 }
 
 /// Decides which disks are lost, for a booting node that has an unused disk but is remembered by other nodes (rule
-/// `one-founding-again`). Another node may already be founding the datacenter again together with this node. The caller
-/// must list that node as `Unused` in `responded`, even if it has voted since.
+/// `one-founding-again`). Another node may already have begun to found the datacenter again, and may have voted with
+/// its new disk. That disk has none of the old data, so the caller must still list that node as `Unused` in
+/// `responded`.
 pub fn judge_lost_disks<P: Plant>(plant: P, boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskState>) -> LostDisks {
     let others: BTreeSet<NodeId> = boot.nodes.union(boot.voters).copied().filter(|node| *node != boot.node).collect();
     if others.iter().any(|node| responded.get(node) == Some(&DiskState::Intact)) {

@@ -6,10 +6,10 @@
 //! nodes. Next, each group is grown or shrunk to the size that the nodes allow. Finally, replicas and preferred leaders
 //! are balanced over the nodes.
 //!
-//! Invariants: a group that has lost its majority is left as it is, because raft can't change it; a step removes at
-//! most half of the replicas that hold the data; as long as at least three nodes stay in the datacenter, no group
-//! shrinks below three replicas. The same plan and nodes give the same result everywhere, and repeated calls reach a
-//! stable plan.
+//! Invariants: a group that has lost its majority is left as it is, because raft can't change it; one call removes at
+//! most half of a group's existing replicas; as long as at least three nodes stay in the datacenter, no group shrinks
+//! below three replicas. The same plan and nodes give the same result everywhere, and repeated calls reach a stable
+//! plan.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -117,8 +117,8 @@ impl<'n> Planner<'n> {
     fn change_control(&mut self) {
         let wanted = control_voters_count(self.members.len())..=control_voters_count(self.members_expected);
         let voters = &self.plan.control;
-        // Every node already has a copy of the control group and the catalog. So the load is 0 for all nodes, and only
-        // the racks matter.
+        // Every node already has a copy of the control group and the catalog. A new voter therefore stores no
+        // additional data. So `next_change` gets a load of 0 for all nodes, and chooses by rack only.
         let change = self.next_change(voters, &wanted, |_| 0).or_else(|| {
             let targets = self.uncovered(voters);
             let moves = targets.iter().flat_map(|to| voters.iter().rev().map(|from| (*from, *to)));

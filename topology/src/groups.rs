@@ -5,8 +5,8 @@
 //! the same groups. A peer in another datacenter therefore knows which node to query.
 //!
 //! Invariants: a group names no node twice; the numbers of replicas on any two nodes differ by at most one, and so do
-//! the numbers of leaders; consecutive members of a group come from different racks, as long as another rack has unused
-//! nodes.
+//! the numbers of leaders; a group consists of consecutive nodes of one circular list. That list takes one node from
+//! each rack in turn, and skips a rack once all of its nodes are listed.
 
 use std::collections::BTreeMap;
 

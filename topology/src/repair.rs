@@ -5,8 +5,8 @@
 //! does not execute steps, and does not remember them: a step that was committed is part of the next state.
 //!
 //! Invariants:
-//! - No step reduces the number of complete replicas: a copy replaces a replica only when it is complete,
-//!   and a file is dropped when its replacement is complete (`old-mirror-counts`).
+//! - No step reduces the number of complete replicas. A new copy must be complete before it replaces a replica, and a
+//!   file is dropped only when its replacement is complete (`old-mirror-counts`).
 //! - Without further faults, repeated planning terminates. Every replica code that the live nodes can satisfy is then
 //!   satisfied.
 //! - The same state gives the same plan.
@@ -67,8 +67,9 @@ pub struct RepairVolume {
 /// The progress of the mirror of another datacenter's volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MirrorStage {
-    /// The volume is still open, or its last bytes have not arrived. `caught_up` means that the mirror has all bytes
-    /// that count as durable in this datacenter.
+    /// The volume is still open, or its last bytes have not arrived. `caught_up` means that the mirror's node has
+    /// reached this datacenter's committed data watermark for the source datacenter. The mirror then has all bytes that
+    /// count as durable here.
     Growing { caught_up: bool },
     /// The volume is sealed, and all of it is here.
     Whole,
@@ -247,8 +248,9 @@ impl<'a> Planner<'a> {
         self.state.volumes.iter().filter(is_due).map(|volume| RepairStep::Seal { volume: volume.volume })
     }
 
-    /// Whether an open volume must be sealed because one of its nodes is being emptied. For a node that only drains,
-    /// this requires that other nodes can host a new volume. Otherwise the drain would stop all writes.
+    /// Whether an open volume must be sealed because one of its nodes is leaving or draining. If the node is draining
+    /// but not leaving, the volume is sealed only if other nodes can host a new volume. Without such nodes, sealing it
+    /// would stop all writes.
     fn is_to_be_vacated(&self, volume: &RepairVolume) -> bool {
         let has_other_place = || {
             let usable = self.state.nodes.iter().filter(|(id, node)| node.free_bytes > 0 && self.takes_copies(**id));

@@ -1,7 +1,7 @@
 //! One direction of one connection: receives bytes from a sender, delays them, and delivers them.
 //!
 //! The end of a connection is treated like bytes: a FIN or an RST reaches the other side after the bytes that were sent
-//! before it, and waits or is lost with them.
+//! before it. If the link delays or loses these bytes, it also delays or loses the FIN or RST.
 //!
 //! Invariants: at most `BUFFER_SIZE_MAX` plus `EARLY_SIZE_MAX` bytes and `PIECES_MAX` pieces are in transit; once bytes
 //! are lost, no later bytes are delivered; if the receiver disconnects, the sender's bytes are still read.

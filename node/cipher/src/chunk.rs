@@ -43,7 +43,8 @@ impl ChunkCipher {
 
     /// Encrypts the whole chunk, and returns the bytes to store.
     ///
-    /// # Panics If the length of `plain` differs from the length that the cipher was created for.
+    /// # Panics
+    /// If the length of `plain` differs from the length that the cipher was created for.
     pub fn seal(&self, plain: &[u8]) -> Vec<u8> {
         assert_eq!(plain.len(), self.plain_length as usize, "the cipher was created for another chunk length");
         let stored = stored_length(self.plain_length).expect("a chunk is far below the limit");
@@ -59,7 +60,8 @@ impl ChunkCipher {
 
     /// Decrypts a range of the chunk. `stored` must hold the encrypted blocks at `window.stored`.
     ///
-    /// # Errors `Forged` if any byte was changed, is missing, or was moved from another position.
+    /// # Errors
+    /// `Forged` if any byte was changed, is missing, or was moved from another position.
     pub fn open(&self, window: &Window, stored: &[u8]) -> Result<Vec<u8>, Forged> {
         if stored.len() != window.stored.len() {
             return Err(Forged);

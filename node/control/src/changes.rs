@@ -48,7 +48,8 @@ impl Machine for NotingMachine {
         let before = registry_version(view);
         let response = self.machine.apply(view, command)?;
         if let (Ok(before), Ok(after)) = (before, registry_version(view)) {
-            // This includes the writes of earlier commands of the same batch. Those rows are read once more.
+            // `view.writes()` also contains the writes of earlier commands of the same batch. Their rows are recorded
+            // as changed again, which only causes an additional read.
             let written = NOTED.iter().flat_map(|prefix| view.writes().range(vec![*prefix]..vec![*prefix + 1]));
             self.changes.note((before, after), written.map(|(key, _)| key));
         }

@@ -136,7 +136,8 @@ impl DatacenterMap {
         Row::Map(self.clone()).encode()
     }
 
-    /// # Errors `Damaged` when `bytes` is not a valid encoded map.
+    /// # Errors
+    /// `Damaged` when `bytes` is not a valid encoded map.
     pub fn decode(bytes: &[u8]) -> Result<Self, ControlError> {
         match Row::decode_any(bytes) {
             Ok(Row::Map(map)) => Ok(map),
@@ -294,7 +295,8 @@ pub(crate) fn set_node_state(
     Ok(committed(view, state))
 }
 
-/// Whether a volume, a mirror, a copy or a file that is to be deleted is still on a node.
+/// Whether a node is still needed. It is needed while it holds a volume, a mirror, or a replaced file that has not been
+/// deleted yet. It is also needed while a volume is being copied to it, or to another node that replaces it.
 fn is_needed(view: &Overlay<'_>, node: NodeId) -> Result<bool, Failure> {
     let (first, end) = replaced_files_of(node);
     if !Row::read_between(view, &first, &end)?.is_empty() {

@@ -2,9 +2,9 @@
 //! docs/formats/control.md.
 //!
 //! An encoded command is the payload of a raft entry, so its encoding is stored on disk. Each command is safe to retry
-//! after an unknown outcome. A repeated registration is recognized by its session, and a repeated seal by its epoch. A
-//! repeated key lease leaves an unused range of keys, and a repeated volume creation leaves an unused volume. All other
-//! commands only move the state forward.
+//! after an unknown outcome. A repeated `RegisterNode` is recognized by its `session` id, and a repeated seal of a
+//! volume by its epoch. A repeated key lease leaves an unused range of keys, and a repeated volume creation leaves an
+//! unused volume. All other commands only move the state forward.
 //!
 //! Invariants: variants are only ever added at the end; a command contains everything that `apply` needs.
 
@@ -42,7 +42,8 @@ pub enum Command {
         mirrors: Vec<DatacenterId>,
         created: Timestamp,
     },
-    /// The volume's files were created. From now on the volume may accept appends, and a missing file is a loss.
+    /// The volume's files were created. From now on the volume may accept appends, and a missing file means that a
+    /// replica was lost.
     OpenVolume { volume: VolumeId },
     /// Fences the volume: no append under `epoch` is acknowledged any more (seal-keeps-acknowledged). The volume's
     /// epoch is incremented. Repeating the same command changes nothing.

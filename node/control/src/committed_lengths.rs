@@ -1,5 +1,5 @@
-//! Lets a seal look up how many bytes of a volume were committed, without relying on the local replica
-//! (seal-keeps-acknowledged).
+//! Reports how many bytes of a volume were committed, so that a node that seals the volume does not have to rely on its
+//! local replica (seal-keeps-acknowledged).
 //!
 //! The replication driver provides this length, because it knows the primaries in this datacenter and the mirrors in
 //! other datacenters. The driver starts after `Control`, so it is attached later (`Control::attach_known_lengths`).

@@ -1,5 +1,6 @@
 //! What `Control` knows about the datacenters of the cluster. It keeps the cluster maps of all of them, and places
-//! mirrors of new volumes only in the members. These sets change while the node runs.
+//! mirrors of new volumes only in the members, the datacenters that are neither joining nor leaving. Both the set of
+//! all datacenters and the set of members change while the node runs.
 //!
 //! The catalog decides membership. This module only holds the membership that was last passed to it. Invariant: a new
 //! volume gets mirrors only in members, never in a datacenter that is joining or leaving (code-fits-machines).

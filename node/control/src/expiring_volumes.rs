@@ -7,8 +7,8 @@
 //! Invariants:
 //! - No blob expires after its volume. `node/object` refuses a write that would violate this, so the guarantee does not
 //!   depend on synchronized clocks.
-//! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The current time is taken
-//!   from a new stamp, so a node whose clock is not trusted to issue stamps drops nothing.
+//! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The leader gets the
+//!   current time by issuing a new stamp. A node whose clock is not trusted can't issue stamps, so it drops nothing.
 //! - A node deletes a file only after a committed row says so (`rows-delete-files`).
 //! - The volumes that still assign fids have at most `TTLS_MAX` different TTLs.
 
@@ -38,8 +38,8 @@ pub const TTL_MS_MAX: u64 = 50 * 365 * 24 * 3600 * 1000;
 /// after the blob expires.
 const ASSIGNED_SHARE: u64 = 4;
 const ASSIGNED_MS_MIN: u64 = 10_000;
-/// How long a client has to write a blob after its fid was assigned. This is the lifetime of the fid's token. If the
-/// blob's TTL is shorter, the TTL is the limit.
+/// How long a client has to write a blob after its fid was assigned. This is the lifetime of the write token that
+/// `/dir/assign` returns with the fid. If the blob's TTL is shorter, the TTL is the limit.
 const WRITTEN_MS_MAX: u64 = 10 * 60 * 1000;
 /// A volume is dropped this long after its expiry. This is twenty times the clock skew that is tolerated by default.
 const DROPPED_AFTER_MS: u64 = 10_000;
@@ -160,7 +160,8 @@ impl Control {
 
     /// A writable open volume for blobs with this time to live.
     ///
-    /// # Errors The errors of `lease_volume`, and `Refused` with `TooManyTtls`.
+    /// # Errors
+    /// The errors of `lease_volume`, and `Refused` with `TooManyTtls`.
     pub async fn lease_expiring_volume(&self, code: ReplicaCode, ttl_ms: u64) -> Result<VolumeId, ControlError> {
         let class = VolumeClass { code, ttl_ms: Some(ttl_ms) };
         match self.inner.writable.first(class) {

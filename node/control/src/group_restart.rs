@@ -56,7 +56,8 @@ pub struct RestartedControl {
 impl GroupRestart<'_> {
     /// Changes the rows of the control group. May be repeated.
     ///
-    /// # Errors `Unavailable` if there is no cluster map; `Damaged` if a row can't be read.
+    /// # Errors
+    /// `Unavailable` if there is no cluster map; `Damaged` if a row can't be read.
     pub fn apply(&self, view: &mut Overlay<'_>) -> Result<RestartedControl, ControlError> {
         let map = self.map(view)?;
         let others = || map.nodes.iter().filter(|node| node.id != self.node);
@@ -111,8 +112,8 @@ impl GroupRestart<'_> {
     }
 
     /// Creates or updates the records of local volume files that are newer than the registry. This happens if the
-    /// command that registered, opened or sealed the volume was lost. These volumes will be sealed, like all volumes
-    /// that the node could append to.
+    /// command that registered, opened or sealed the volume was lost. These volumes will be sealed, because the restart
+    /// seals every volume that the node was able to append to.
     fn register_files(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
         let own = self.files.iter().filter(|file| !file.mirror);
         for file in own.filter(|file| file.header.volume.datacenter() == self.datacenter) {

@@ -1,6 +1,6 @@
-//! Describes the mirrors that other datacenters hold of this datacenter's volumes. If the record of such a volume is
-//! lost, the volume is registered again, sealed at the length of its longest mirror (`one-adopter`). This module
-//! performs no I/O.
+//! Describes the mirrors that other datacenters hold of this datacenter's volumes. If this datacenter loses its
+//! registry record of such a volume, the volume is registered again, sealed at the length of its longest mirror
+//! (`one-adopter`). This module performs no I/O.
 //!
 //! Invariants: the sealed volume includes every byte that any mirror has; the new epoch is above the epoch of every
 //! mirror, so that a lost primary can't append (seal-keeps-acknowledged).

@@ -1,5 +1,6 @@
-//! This node's part of repair. The node seals and fills the replicas that the registry assigns to it, copies the
-//! volumes that the leader has decided to copy to it, and deletes its files that are marked as dropped.
+//! This node's part of repair. The node has three tasks. If the registry lists it as a replica of a sealed volume, it
+//! fetches any missing bytes and seals its file. If the leader has chosen it as the target of a copy, it fetches that
+//! volume. If one of its files is marked as dropped, it deletes the file.
 //!
 //! This module makes no decisions. Each action follows from a committed row, may be repeated, and continues after a
 //! restart.

@@ -108,7 +108,8 @@ impl ControlMachine {
                     if known.session == session && known.boot_counter == boot_counter {
                         return Ok(Response::NodeRegistered { boot_counter: state.boot_counter });
                     }
-                    // rollback-detected: a counter that is unchanged or lower means a disk that was copied or restored.
+                    // rollback-detected: a node raises its boot counter at every start. If a new session has the same
+                    // or a lower counter, the node's disk was copied or restored.
                     if boot_counter <= known.boot_counter {
                         return Err(Refusal::BootCounterWentBack { registered: known.boot_counter }.into());
                     }
@@ -321,8 +322,8 @@ impl ControlMachine {
         let Command::CreateVolume { code, primary, secondaries, mirrors, created } = command else {
             unreachable!("matched by the caller")
         };
-        // closed-before-watermark: peers rely on the list of volumes being complete up to the closed timestamp, so no
-        // volume may be created at or below it.
+        // closed-before-watermark: other datacenters assume that the registry already lists every volume that was
+        // created up to `registry_closed`. So a new volume must have a later timestamp.
         if created <= state.registry_closed {
             return Err(Refusal::Restamp { above: state.registry_closed }.into());
         }

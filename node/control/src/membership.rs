@@ -64,7 +64,8 @@ impl Control {
 
     /// Adds a node, which may start from then on. Returns its id.
     ///
-    /// # Errors `NameTaken`; `Unavailable` while the datacenter has no map; and the errors of any control command.
+    /// # Errors
+    /// `NameTaken`; `Unavailable` while the datacenter has no map; and the errors of any control command.
     pub async fn add_node(&self, addresses: NodeAddresses) -> Result<NodeId, ControlError> {
         let name = addresses.info.name.clone();
         self.inner.check_map()?;
@@ -102,7 +103,8 @@ impl Control {
 
     /// Marks a node as leaving, or cancels that. The node leaves once its data has moved.
     ///
-    /// # Errors `NoSuchNode`, and the errors of any control command. The call is safe to retry after any error.
+    /// # Errors
+    /// `NoSuchNode`, and the errors of any control command. The call is safe to retry after any error.
     pub async fn leave(&self, node: NodeId, leaves: bool) -> Result<(), ControlError> {
         self.inner.check_map()?;
         let state = if leaves { NodeState::Leaving } else { NodeState::Member };
@@ -116,7 +118,8 @@ impl Control {
 
     /// Removes a node that was added and has never started.
     ///
-    /// # Errors The same errors as `leave`.
+    /// # Errors
+    /// The same errors as `leave`.
     pub async fn withdraw(&self, node: NodeId) -> Result<(), ControlError> {
         self.inner.check_map()?;
         self.inner.commit_repair(Command::SetNodeState { node, state: NodeState::Removed }).await
@@ -171,8 +174,7 @@ fn standing(state: NodeState) -> GroupStanding {
 
 impl Control {
     /// The pending work for the raft groups; `None` unless this node leads the control group. `settled` is a map
-    /// version that the caller has already found to need no change. If the map still has that version, nothing is
-    /// planned.
+    /// version for which an earlier call planned no change. If the map still has that version, planning is skipped.
     pub fn group_work(&self, settled: u64) -> Option<GroupWork> {
         let registry = self.inner.registry();
         let map = registry.maps.get(&self.inner.config.datacenter).filter(|_| self.is_leader())?;
@@ -197,7 +199,8 @@ impl Control {
 
     /// Commits the next plan, unless the map has changed since.
     ///
-    /// # Errors The errors of any control command. The change is then planned again.
+    /// # Errors
+    /// The errors of any control command. The change is then planned again.
     pub async fn set_groups(&self, version: u64, plan: GroupPlan) -> Result<(), ControlError> {
         tracing::info!(voters = ?plan.control, "changing the members of the raft groups");
         self.inner.commit_repair(Command::SetGroups { version, groups: plan.into() }).await

@@ -8,7 +8,8 @@
 //! - A mirror is never removed from a datacenter that is still a member.
 //! - When this datacenter leaves, each of its volumes gets one more mirror than its code requires. It gets at least
 //!   two, if there are enough datacenters.
-//! - For the data watermark (W_data), a new mirror starts with zero progress (closed-before-watermark).
+//! - A new mirror counts as empty at first, so it holds back the data watermark (W_data) of its datacenter until it has
+//!   fetched the bytes (closed-before-watermark).
 
 use std::collections::BTreeSet;
 

@@ -106,7 +106,8 @@ fn count_from_zero(view: &mut Overlay<'_>, source: DatacenterId, node: NodeId) -
 
 /// Chooses for each volume the usable node with the fewest mirrors.
 ///
-/// # Errors `Unavailable` when no node is usable.
+/// # Errors
+/// `Unavailable` when no node is usable.
 pub(crate) fn share_out(
     registry: &Registry,
     liveness: &Liveness,

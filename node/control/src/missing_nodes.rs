@@ -1,8 +1,8 @@
 //! Tracks how long each node has been missing from gossip, as seen by this node.
 //!
 //! The purpose is to distinguish a node that died from one that has not started yet. Gossip has its own timeout, so a
-//! node that was seen and is now missing counts as gone at once. But a node that has just started has seen no other
-//! node yet, and must not consider the others dead. This module performs no I/O.
+//! node that was seen and is now missing counts as gone at once. But when the local node has just started, it has seen
+//! no other node yet, and must not consider the others dead. This module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -30,8 +30,8 @@ pub const PLACEMENT_FREE_BYTES_MIN: u64 = DISK_RESERVE_BYTES + (64 << 20);
 /// Free space is compared in steps of this size. Smaller differences are noise, because nodes may share a disk and
 /// report at different times.
 const FREE_BYTES_STEP: u64 = 256 << 20;
-/// The placement score of a node without replicas. Each replica subtracts one. One step of free space outweighs the
-/// whole score, so the score only breaks ties.
+/// Placement ranks nodes by free space, and breaks ties with a score that prefers nodes with fewer replicas. A node's
+/// score is this constant minus its number of replicas. One `FREE_BYTES_STEP` outweighs the highest score.
 const REPLICAS_COUNTED_MAX: u64 = 1 << 20;
 
 /// This node's view of the datacenter for placement.
@@ -118,7 +118,8 @@ impl PlacementView {
 
     /// Selects the replicas of a new volume. This node is the primary if the code allows it.
     ///
-    /// # Errors `PlacementError` says what is missing to meet the code.
+    /// # Errors
+    /// `PlacementError` says what is missing to meet the code.
     pub(crate) fn select(&self, registry: &Registry, code: ReplicaCode) -> Result<LocalSet, PlacementError> {
         let is_usable = |node| self.has_room(node) && self.is_usable(node);
         // Try without slow nodes first, but use a slow node if the code can't be met otherwise.
@@ -139,7 +140,8 @@ impl PlacementView {
 
     /// Selects the replicas of many volumes at once. The usable nodes take turns as the primary.
     ///
-    /// # Errors `PlacementError` says what is missing for the first code that can't be met.
+    /// # Errors
+    /// `PlacementError` says what is missing for the first code that can't be met.
     pub(crate) fn share_out(
         &self,
         registry: &Registry,
@@ -166,7 +168,8 @@ impl PlacementView {
     /// Checks that the member datacenters and the registered nodes can meet a replica code (code-fits-machines). All
     /// nodes are assumed to be live.
     ///
-    /// # Errors `PlacementError` says what is missing.
+    /// # Errors
+    /// `PlacementError` says what is missing.
     pub(crate) fn check(&self, registry: &Registry, code: ReplicaCode) -> Result<(), PlacementError> {
         let policy = Policy::new(self.datacenters().possible(code), 0);
         policy.select_mirrors(&self.datacenters().members, self.datacenter.0, 0)?;

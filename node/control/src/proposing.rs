@@ -6,8 +6,8 @@
 //! - Every call ends within the configured wait.
 //! - A command with an unknown outcome is retried. This is safe for every command (see `command`).
 //! - After the reply, the command is visible in this node's own view.
-//! - If a command is refused because its stamp is not above the registry's closed timestamp, it is retried with a stamp
-//!   above that timestamp (closed-before-watermark).
+//! - The volume registry has a closed timestamp, and refuses a command whose stamp is at or below it. Such a command is
+//!   retried with a stamp above the closed timestamp (closed-before-watermark).
 
 use std::sync::Arc;
 use std::time::Duration;

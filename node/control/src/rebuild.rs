@@ -2,10 +2,11 @@
 //! must not issue, and which of its volumes other datacenters mirror.
 //!
 //! After the loss, no local state shows which ids were issued. So needle keys begin above any that an earlier
-//! incarnation can have reached, and no volume is created until all other datacenters have listed their mirrors.
+//! incarnation can have reached, and no volume is created until all other datacenters have reported which volumes of
+//! this datacenter they mirror.
 //!
-//! Invariants: nothing is issued twice (ids-issued-once); the stage only moves forward; an adopted volume is sealed at
-//! the length of its longest mirror (`one-adopter`).
+//! Invariants: nothing is issued twice (ids-issued-once); the stage only moves forward; a volume that is adopted
+//! (registered again after the loss) is sealed at the length of its longest mirror (`one-adopter`).
 
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_types::{DatacenterId, Incarnation, NodeId, Timestamp, VolumeId};
@@ -168,8 +169,9 @@ impl Control {
     /// Registers the volumes that other datacenters mirror, and distributes them over the nodes. The nodes fetch the
     /// bytes from the mirrors. Call this with the mirrors of all other datacenters, before `advance_rebuild`.
     ///
-    /// # Errors `Placement` when too few nodes are running to meet a replica code, and the errors of any control
-    /// command. The call is safe to retry after any error.
+    /// # Errors
+    /// `Placement` when too few nodes are running to meet a replica code, and the errors of any control command. The
+    /// call is safe to retry after any error.
     pub async fn adopt_volumes(&self, kept: &[KeptVolume]) -> Result<(), ControlError> {
         let place = &self.inner.writable.place;
         let members = place.datacenters().all.clone();

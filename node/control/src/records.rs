@@ -16,8 +16,8 @@
 //! q                     the settings of repair
 //! e  volume id (u32 BE) a sealed volume that is empty on some of its nodes
 //! g  datacenter (u8)    the cluster map of a datacenter
-//! x  volume id (u32 BE) when a volume of expiring blobs is written and dropped
-//! u                     the last loss of all disks, and how far they are rebuilt
+//! x  volume id (u32 BE) when a volume of expiring blobs stops assigning fids, and when it expires
+//! u                     the last loss of all disks of this datacenter, and the progress of its rebuild
 //! ```
 //!
 //! These are plain values; the code that changes them is in `machine`. Invariants: each row's value is one record of
@@ -62,8 +62,8 @@ pub struct NodeRecord {
     pub info: NodeInfo,
     /// The greatest boot counter that it registered with (rollback-detected).
     pub boot_counter: u64,
-    /// Identifies the registration, so that a retry after an unknown outcome is not mistaken for an unchanged boot
-    /// counter.
+    /// Identifies the registration. A retry after an unknown outcome has the same session and boot counter, and is
+    /// accepted. The same boot counter with another session means that the node's disk was copied or restored.
     pub session: RequestId,
     /// The node gets no new volumes.
     pub draining: bool,
@@ -162,8 +162,8 @@ pub struct NodeReport {
     pub source: DatacenterId,
     /// How far each partition that this node leads has applied the source's log.
     pub applied: Vec<(PartitionId, Timestamp)>,
-    /// The time up to which this node's mirrors are complete. It does not exceed the closed timestamp of the volume
-    /// list that the node knows.
+    /// The time up to which this node's mirrors are complete. It does not exceed the closed timestamp of the node's
+    /// copy of the source's volume list, because the node may not know of volumes that were created later.
     pub data: Timestamp,
     /// When the report was made, by this datacenter's clock.
     pub reported_at: Timestamp,

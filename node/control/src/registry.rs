@@ -180,7 +180,7 @@ impl Registry {
     }
 
     /// Whether a volume has no complete replica left: at least one of its nodes is lost, and all others are lost or
-    /// listed in `short`.
+    /// listed in `short`. `short` lists the nodes whose replicas are missing committed bytes.
     pub(crate) fn has_lost(&self, volume: &VolumeRecord, short: &[NodeId]) -> bool {
         let is_lost = |node: &NodeId| self.lost_nodes.contains(node);
         volume.replicas().any(|node| is_lost(&node))

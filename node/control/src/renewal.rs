@@ -1,8 +1,9 @@
 //! Handles a rollback of this datacenter's disks, and looks up the remembered boots of other nodes (rollback-detected).
 //!
 //! A registry that was restored from an older copy would issue volume ids and needle keys a second time. Its volumes
-//! would also accept appends at offsets where their mirrors already hold different bytes. So every volume that could
-//! accept appends is sealed, and both counters jump above anything that can have been issued in the lost period.
+//! would also accept appends at offsets where their mirrors already hold different bytes. So a renewal seals every
+//! volume that could accept appends. It also raises the counters of volume ids and needle keys above anything that can
+//! have been issued in the lost period, which is the time since the copy was made.
 //!
 //! Invariants: this renewal happens once per incarnation, however often it is requested; no counter decreases
 //! (ids-issued-once).
@@ -15,8 +16,8 @@ use crate::machine::put;
 use crate::records::{ControlState, FEATURE_LEVEL_KEY, PEERS, Row, RowError, VOLUMES, node_key, peer_key};
 use crate::{ControlError, VolumeState};
 
-/// How many volume ids a renewal skips. This exceeds the number that can have been issued in the lost period: so many
-/// full volumes would hold 2 PiB.
+/// How many volume ids a renewal skips. This exceeds the number that can have been issued in the lost period: this
+/// number of full volumes would hold 2 PiB.
 pub(crate) const VOLUMES_SKIPPED: u32 = 1 << 16;
 /// How many needle keys a renewal skips. This exceeds the number that can have been leased in the lost period: at one
 /// billion keys a day, they would last about eight hundred years.

@@ -66,8 +66,9 @@ impl Inner {
         let is_understood = registry.feature_level >= REPAIR_LEVEL;
         let mut sealed = Vec::new();
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
-        // A silent node without mirrors of growing volumes must not hold back the data watermark (W_data). An empty
-        // `MoveMirrors` removes the node's progress row.
+        // A node's progress row limits the data watermark (W_data) of a source, and a silent node no longer advances
+        // its row. If that node has no mirrors of the source's growing volumes, the row must not hold back the
+        // watermark. A `MoveMirrors` command without volumes removes the row.
         for (source, node) in registry.progress.keys() {
             let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Silent);
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);

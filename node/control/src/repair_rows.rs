@@ -48,8 +48,9 @@ pub struct ReplacedFile {
     pub dropped: bool,
 }
 
-/// A mirror of a sealed volume that has been complete on some node of this datacenter. Such a mirror no longer limits
-/// the data watermark, W_data (`old-mirror-counts`).
+/// A mirror of a sealed volume. This row is written once a node of this datacenter has the complete mirror. From then
+/// on the mirror no longer limits the data watermark, W_data, even while it moves to another node
+/// (`old-mirror-counts`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedMirror {
     pub volume: VolumeId,

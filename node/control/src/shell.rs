@@ -43,7 +43,8 @@ use crate::{
 
 /// The default for `ControlConfig::wait_ms_max`. It is longer than an election takes.
 pub const WAIT_MS_MAX_DEFAULT: u64 = 10_000;
-/// The maximum `count` of `next_keys`. It is small, because the rest of a lease is skipped if it has too few keys.
+/// The maximum `count` of `next_keys`. It is small compared with a leased range of keys, because the rest of a range is
+/// discarded if it has fewer than `count` keys.
 pub const KEYS_IN_ROW_MAX: u64 = KEYS_IN_LEASE_MAX / 16;
 /// How often the maintenance task prepares volumes and needle keys if nothing wakes it earlier.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3);
@@ -253,8 +254,8 @@ impl Control {
         self.inner.report_failed(volume);
     }
 
-    /// From now on a seal also queries `known` for the committed length of a volume (seal-keeps-acknowledged). Only the
-    /// first call counts.
+    /// Registers `known` as an additional source of committed lengths, which is queried whenever a volume is sealed
+    /// (seal-keeps-acknowledged). Only the first call has an effect.
     pub fn attach_known_lengths(&self, known: Arc<dyn CommittedLengths>) {
         self.inner.writable.attach(known);
     }
@@ -328,8 +329,9 @@ impl Control {
         self.inner.proposing.cache.get().mirrors.clone()
     }
 
-    /// How many times mirrors of a source were moved to this node. The next report includes this count. Read it before
-    /// calling `mirrors` to compute the watermark of that report (closed-before-watermark).
+    /// How many times mirrors of a source were moved to this node. A progress report includes this count, so that a
+    /// watermark from before the last move is ignored. Read the count first, and only then call `mirrors` to compute
+    /// the watermark of the report (closed-before-watermark).
     pub fn mirror_moves(&self, source: DatacenterId) -> u64 {
         let registry = self.inner.proposing.cache.get();
         registry.progress.get(&(source, self.inner.config.node)).map_or(0, |progress| progress.moves)

@@ -8,8 +8,9 @@
 //! - The progress of a partition, or of a node with mirrors, counts as zero until its first report.
 //! - Both watermarks only move forward.
 //! - A node's progress never exceeds the timestamp up to which it knows all volumes of the source. A volume whose
-//!   mirror is not assigned to a node yet counts as having zero progress. So a watermark can't advance past data whose
-//!   mirror was assigned to another node meanwhile.
+//!   mirror is not assigned to a node yet counts as having zero progress. So a node's report can't advance W_data past
+//!   the bytes of a volume that the node does not know yet, or whose mirror is assigned to another node while the
+//!   report is in transit.
 
 use meridian_index::kv::Overlay;
 use meridian_types::{NodeId, PartitionId, Timestamp};
@@ -40,6 +41,8 @@ pub(crate) fn take_report(
         _ => None,
     };
     // The progress of a node without mirrors is not stored. Otherwise it would hold W_data back after the node is gone.
+    // `moves` counts how often mirrors were moved to the node. Such a move resets the node's progress, so the progress
+    // in a report from before the last move is ignored.
     let (data, moves) = match &known {
         None => (data, 0),
         Some(known) if moves < known.moves => (known.data, known.moves), // the report predates the last move

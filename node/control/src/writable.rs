@@ -4,9 +4,9 @@
 //! registered for this node, and seals full and failed volumes. It does not append, and it does not decide where copies
 //! go (`placement_view` and `topology` do).
 //!
-//! The primary of a volume is this node if the code can be met with this node as primary. Otherwise another node is the
-//! primary, and appends are sent there. The leader of the control group also seals the volumes that the repair planner
-//! selects for sealing.
+//! This node is the primary of a volume that it writes to, if the volume's replica code can be met that way. Otherwise
+//! another node is the primary, and appends are sent there. The leader of the control group also seals the volumes that
+//! the repair planner selects for sealing.
 //!
 //! Invariants: a volume is writable here only once its registration and its `OpenVolume` are committed and its files
 //! exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, never in place of one
@@ -69,8 +69,9 @@ pub(crate) struct Writable {
 /// The volumes of this node that are not sealed yet. Each is in at most one of `open` and `retiring`.
 #[derive(Default)]
 struct OpenVolumes {
-    /// By class; the first volume of a class is in use. A code stays in the map once it had a volume, so its volumes
-    /// are created ahead of need. Volumes of expiring blobs are created on demand.
+    /// The writable volumes of each class (a replica code and an optional time to live). The first volume of a class is
+    /// in use. A class without a time to live stays in the map once it has had a volume, so its next volumes are
+    /// created in advance. Volumes of expiring blobs are created on demand.
     open: BTreeMap<VolumeClass, Vec<VolumeId>>,
     /// Not writable any more, and not yet sealed.
     retiring: BTreeSet<VolumeId>,
@@ -555,7 +556,7 @@ impl Writable {
     /// Fails if the registry does not account for one of `files`. Such a file means that the registry was lost or
     /// restored from an older copy, and would issue ids and offsets again (ids-issued-once, rollback-detected).
     ///
-    /// Call this before anything is created, with the files as they were before this node registered. A later listing
+    /// Call this before anything is created. `files` must have been listed before this node registered. A later listing
     /// could cause a false alarm: another node may seal a volume at any time, and the new epoch may reach the local
     /// file before the local registry.
     pub(crate) fn check_files(&self, files: &[VolumeStatus]) -> Result<(), ControlError> {

@@ -2,8 +2,9 @@
 //!
 //! The metadata store cannot continue after a write to its log has run out of space. It therefore checks the free space
 //! before each sync, and waits while there is too little. During the wait the store acknowledges no writes, but it
-//! still serves reads. Shortly before the disk is that full, the ballast is deleted: a file beside the log that exists
-//! only to reserve space. The freed space lets object deletes and log trimming run, and these free more space.
+//! still serves reads. The ballast is a file beside the log that exists only to reserve space. It is deleted shortly
+//! before the store would have to wait. The freed space lets object deletes and log trimming run, and these free more
+//! space.
 //!
 //! ```text
 //! free space   what is still accepted

@@ -1,7 +1,7 @@
 //! Randomness of the operating system, and ids made from it.
 //!
-//! Invariants: bytes for cryptographic keys are generated on request. Bytes for ids are generated in advance, to save
-//! time: every write needs two ids. Each byte is used once.
+//! Invariants: bytes for cryptographic keys are generated only when they are needed. Bytes for ids are generated in
+//! advance, to save time: every write needs two ids. Each byte is used once.
 
 use std::cell::RefCell;
 

@@ -61,7 +61,7 @@ struct Shared {
 struct State {
     guard: ClockGuard,
     wanted: Option<Timestamp>,
-    /// Set when the thread must durably record that the datacenter was given up.
+    /// Set when the thread must durably record that the other datacenters have declared this one lost (`give_up`).
     notes_given_up: bool,
     stopping: bool,
 }
@@ -215,9 +215,9 @@ impl HybridClock {
         self.shared.state.lock().guard.last()
     }
 
-    /// An upper bound of all stamps that nodes of this datacenter have issued so far. It holds if their clocks agree
-    /// within the allowed skew, because a stamp is at most half that skew above its node's wall clock
-    /// (stamps-below-durable-bound).
+    /// An upper bound of all stamps that nodes of this datacenter have issued so far. The result is valid if the clocks
+    /// of these nodes agree within the allowed skew, because a stamp is at most half that skew above its node's wall
+    /// clock (stamps-below-durable-bound).
     pub fn stamped_through(&self) -> Timestamp {
         self.last().max(self.wall().plus_ms(2 * self.config.skew_ms_max))
     }

@@ -4,8 +4,8 @@
 //! This crate makes no decisions about data: `ClockGuard` decides which stamps may be issued, and the owner of a file
 //! defines its contents.
 //!
-//! Invariants: a disk whose sync failed accepts nothing more (failed-sync-is-final); no stamp is issued above the
-//! clock's durable bound (stamps-below-durable-bound).
+//! Invariants: a disk whose sync failed accepts nothing more (failed-sync-is-final); no stamp is issued above the upper
+//! bound that the clock has stored on disk (stamps-below-durable-bound).
 
 #![allow(clippy::disallowed_methods, reason = "this crate is where the others reach the machine")]
 

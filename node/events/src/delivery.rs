@@ -1,4 +1,5 @@
-//! Event delivery for one rule in one partition: performs the effects of `EventDelivery`.
+//! Sends the events of one event rule in one partition to the rule's webhook. The state machine `EventDelivery` decides
+//! what to do, and this module performs the I/O.
 //!
 //! A delivery runs while this node leads the partition, and can be dropped at any point when the leadership ends. The
 //! next delivery resumes from the committed progress, so events that were sent after the last commit are sent again.
@@ -59,7 +60,8 @@ impl Delivery {
             let name = &self.rule.webhook;
             let problem = format!("this node has no webhook {name:?}: add it to node.toml and restart the node");
             self.show(None, Some(&problem));
-            // Never finish. The committed progress makes the log keep the events for a later leader.
+            // Never finish. The log keeps all entries after the committed progress, so a later leader that has the
+            // webhook can still send the events.
             return std::future::pending().await;
         };
         let mut delivery = EventDelivery::new(reported);

@@ -1,12 +1,14 @@
-//! Starts and stops the deliveries of this node: one for each event rule in each partition that it leads.
+//! Starts and stops the deliveries of this node. A delivery is a task that sends the events of one event rule from one
+//! partition to the rule's webhook. The node runs one for each rule in each partition that it leads.
 //!
 //! A rule whose webhook is not configured on this node also has a delivery. That delivery sends nothing, and only keeps
 //! the rule's pending events in the log.
 //!
 //! Invariants:
 //! - On this node, a rule has at most one delivery per partition. The old delivery ends before the next one begins.
-//! - The progress of a rule is deleted only when the catalog's leader confirms that the rule no longer exists. That
-//!   query must be made after this node began to lead the partition.
+//! - Each partition stores how far the events of each rule are delivered. This progress is deleted only if the rule is
+//!   missing from a list of rules that was read from the catalog's leader. The list must have been read after this node
+//!   began to lead the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! An S3 client that signs its requests with the credentials of one user.
 //!
 //! A request that fails because an endpoint does not respond is repeated, at another endpoint if the transport has one,
-//! until `retry_for` has passed. Every request of this client may be repeated.
+//! until `retry_for` has passed. This applies to all requests of this client, including writes.
 //!
 //! Four headers enable features of Meridian that S3 does not have. Other stores ignore them (ADR 0208):
 //!

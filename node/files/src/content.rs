@@ -12,8 +12,8 @@
 //!
 //! Memory for parts comes from one write budget for all files. If it is exhausted, a writer first commits its own
 //! buffered parts, and then waits. A waiting writer therefore holds no memory that other writers need
-//! (`write-budget-holds`). `on_pressure` commits idle files. A file that is written in many places keeps small pages
-//! instead (`scattered`).
+//! (`write-budget-holds`). `on_pressure` commits idle files. A file that is written in many places buffers small pages
+//! instead of whole parts (`scattered`).
 //!
 //! Invariants:
 //! - `commit` returns `Ok` only when the store has acknowledged all earlier writes.

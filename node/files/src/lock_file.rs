@@ -23,7 +23,8 @@ use crate::error::FileError;
 use crate::lock_table::{HeldLock, LEASE_MS, LockKind, LockOwner, LockRange, LockTable};
 use crate::tree::RESERVED;
 
-/// How many writes of one lock may fail because of concurrent writes by other mounts.
+/// The maximum number of attempts to change the locks of a file. An attempt fails if another mount changes them at the
+/// same time.
 const ATTEMPTS_MAX: u32 = 100;
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS / 3);
 /// The maximum number of files whose locks are renewed concurrently.
@@ -42,8 +43,8 @@ struct Inner {
     mount: String,
     /// Files in which this mount has locks.
     files: Mutex<BTreeSet<String>>,
-    /// Held while the locks of a file are changed. Otherwise two concurrent changes could update `files` in a different
-    /// order than the store.
+    /// Held while the locks of a file are changed. Without it, two concurrent changes could be written to the store in
+    /// one order and recorded in `files` in the opposite order.
     turns: [tokio::sync::Mutex<()>; TURNS],
 }
 

@@ -172,8 +172,9 @@ impl CachedReader {
         let next = ahead.after(range, AHEAD_MAX.min(limit_bytes / 2));
         let is_long_read = ahead.window >= 2 * LARGE_SIZE;
         self.load(next.start..next.end.min(self.size), if is_long_read { LARGE_SIZE } else { SMALL_SIZE });
-        // A file that is larger than the cache would evict all other files, and then its own beginning. Drop the
-        // blocks that its reader has passed instead. Drop each only once, because another reader may load it again.
+        // Reading a file that is larger than the cache would evict all other files, and then the file's own beginning.
+        // To prevent this, drop the blocks that the reader has passed. Drop each block only once: if it is in the cache
+        // again later, another reader has loaded it and still needs it.
         if is_long_read
             && self.size > limit_bytes
             && Block::containing(ahead.at, LARGE_SIZE) != previous

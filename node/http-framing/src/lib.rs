@@ -101,8 +101,8 @@ impl Framing {
     }
 
     /// Processes the next bytes of the connection. Marks control characters in header lines by setting their high bit.
-    /// Otherwise hyper would close the connection without a response, whereas S3 reports what is wrong with the header.
-    /// A marked byte is never read as text.
+    /// If hyper saw an unmarked control character, it would close the connection without a response, whereas S3 reports
+    /// what is wrong with the header. A marked byte passes hyper, but it is not ASCII, so it is never read as text.
     ///
     /// # Errors
     /// An offset in `bytes`, and the violation. The offset is that of the line feed that ends the offending line. For

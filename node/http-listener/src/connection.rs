@@ -1,5 +1,5 @@
-//! The connection that a request arrived on: whether it ends with the response, and whether its client is
-//! authenticated.
+//! The state of the connection that a request arrived on. It records whether the connection must be closed after the
+//! response, and whether its client is authenticated.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! The accept loop of a client port: limits, the TLS handshake, hyper (HTTP/1.1, and HTTP/2 by ALPN or with prior
 //! knowledge), and shutdown.
 //!
-//! Invariants: at most `connections_max` connections are open, and at most `handshakes_max` handshakes are in progress,
-//! counted from the client's hello. At either limit, the oldest unauthenticated connection or handshake is closed to
-//! make room for a new one. A failure of one connection does not affect others. After the shutdown future resolves no
-//! connection is accepted, and no task is left when `serve` returns.
+//! Invariants: at most `connections_max` connections are open, and at most `handshakes_max` handshakes are in progress.
+//! A handshake counts as in progress once the client's hello has arrived. At either limit, the oldest unauthenticated
+//! connection or handshake is closed to make room for a new one. A failure of one connection does not affect others.
+//! After the shutdown future resolves no connection is accepted, and no task is left when `serve` returns.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -65,8 +65,8 @@ pub struct ListenerLimits {
     /// The maximum number of open connections. When another one arrives, the oldest connection without an authenticated
     /// request is closed.
     pub connections_max: usize,
-    /// The maximum number of TLS handshakes in progress, counted from the client's hello. When another one begins, the
-    /// oldest handshake is aborted.
+    /// The maximum number of TLS handshakes in progress. A handshake begins when the client's hello has arrived. When
+    /// another one begins, the oldest handshake is aborted.
     pub handshakes_max: usize,
     /// The time limit from the start of a connection to the end of its handshake.
     pub handshake_timeout: Duration,

@@ -236,8 +236,9 @@ impl Copier {
         }
     }
 
-    /// Writes the current object to the source. If `is_newer` is false, the object is written only if the source's
-    /// current object is an earlier version that this import wrote back.
+    /// Writes the current object to the source. `is_newer` is true if the local object is newer than the source's. If
+    /// it is false, the object is written only if the source's current object is an earlier version that this import
+    /// wrote back.
     async fn write_back(&self, key: &ObjectKey, is_newer: bool) -> Result<Done, CopyError> {
         let request = GetRequest {
             bucket: self.bucket.name.clone(),

@@ -212,8 +212,9 @@ impl Imports {
                 None => Some(None),
                 Some(VersionName::Original(id)) => Some(Some(id.clone())),
                 Some(VersionName::Own(VersionId::Null)) => Some(source.null_id().await?.map(str::to_owned)),
-                // If Meridian can't use the source's id for a version, the local id is derived from the version's slot.
-                // Find the source's version that gets this local id.
+                // If Meridian can't use the source's id for a version, it derives a local id from the version's slot,
+                // which is its position among the versions of the key. The request names such a local id. Find the
+                // source's version that gets this id.
                 Some(VersionName::Own(id)) => {
                     let versions = source.versions_of(key.as_str()).await?;
                     let mut slots = versions.iter().zip(slots(&versions, &[]));
@@ -251,8 +252,9 @@ impl Imports {
     ) -> Result<Option<ObjectHead>, ObjectError> {
         match linked.call_source(wait, linked.source.head(key.as_str(), id)).await {
             Ok(head) => Ok(Some(head).filter(|head| differs(here, head))),
-            // Deletions and delete markers at the source are left to the background passes. A response to HEAD
-            // does not show whether the object or the whole bucket is missing.
+            // A read does not import deletions or delete markers from the source. The background passes do that. A
+            // response to HEAD does not show whether the object or the whole bucket is missing, so check the bucket if
+            // there is no local object.
             Err(error) if error.is_missing() || error.is_delete_marker() => {
                 if *here == Here::Nothing
                     && !linked.call_source(wait, linked.source.has_bucket()).await.map_err(unavailable)?
@@ -382,8 +384,8 @@ struct VersionsThere {
     next: Option<String>,
 }
 
-/// Handles a failed listing of the source. After one complete pass, the local data alone is good enough. Before that, a
-/// local listing would miss keys, so the request fails.
+/// Handles a failed listing of the source. Once the import has made one complete pass over the bucket, the listing is
+/// served from the local data alone. Before that, a local listing would miss keys, so the request fails.
 fn without_source<T>(bucket: &BucketRow, error: SourceError) -> Result<Option<T>, ObjectError> {
     match progress_of(bucket).is_some_and(|progress| progress.complete_ms > 0) {
         true => {

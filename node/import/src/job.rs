@@ -1,12 +1,14 @@
 //! The import of one bucket as a state machine. It makes passes over the source store, page by page. It ends when a
-//! pass finds nothing new after the cut-over, the moment when clients have stopped using the source.
+//! pass finds nothing new after the cut-over, the moment when clients have stopped using the source. Operators control
+//! the import through the bucket's link (`ImportLink`), a document in the catalog that names the source.
 //!
 //! `step` takes the time and an event, and returns effects. It reads no clock and does no I/O. `worker` performs the
 //! effects and returns their results as events. The saved progress is all that a restart needs: the machine continues
 //! after the last finished key.
 //!
 //! Invariants:
-//! - A page is finished only when all of its steps have ended. A restart skips a page only if its completion was saved.
+//! - Each page yields a list of steps (`Step`), such as importing or removing one version. A page is finished only when
+//!   all of its steps have ended. A restart skips a page only if its completion was saved.
 //! - A pass with errors never ends an import.
 //! - Until the machine has ended, some effect is always pending, so it never stalls.
 //! - A pass removes a limited number of objects (`REMOVALS_MAX`), because a source that lists few objects may be
@@ -61,7 +63,8 @@ pub enum Done {
     },
     /// Not imported: a client had changed the version, or it already existed here.
     Kept,
-    /// Neither removed nor written back, because the version has changed.
+    /// The step was to remove a version or to write it back to the source. This is no longer needed, because the
+    /// version has changed since it was listed.
     Unneeded,
     Removed,
     WrittenBack,

@@ -3,15 +3,15 @@
 //!
 //! ```text
 //! link       what is stored about an import, in the rows of its buckets
-//! reconcile  what to do for one key: pure
-//! job        passes, retries, the end: a pure state machine
+//! reconcile  decides what to do for one key; a pure function
+//! job        a pure state machine: makes passes over the source, retries, and ends the import
 //! worker     performs what `job` decides, on one node of the importing datacenter
 //! copier     one version: read, verify, store
 //! parts      the sizes of parts, to verify ETags
 //! source     the S3 client
 //! imports    reads and listings of objects that are not imported yet, on every node
 //! listing    pages of the source in byte order
-//! report     status and changes by operators
+//! report     the status of imports, and the changes that operators can request
 //! minio      users, groups, policies and quotas from the files that MinIO exports
 //! ```
 //!

@@ -107,8 +107,8 @@ pub struct ImportProgress {
     pub began_ms: u64,
     /// The last key that the running pass has finished.
     pub after: Option<String>,
-    /// Set if the page after `after` has too many local-only keys to process at once. It is the last local-only key
-    /// that was processed.
+    /// The last processed key that exists here but not at the source. It is set only if the key range of the current
+    /// page, which begins after the key `after`, has too many such keys to process at once.
     pub here_after: Option<String>,
     /// `seen` is the amount that the running pass has seen at the source. `here` is the part of it that exists here.
     pub seen: Amount,
@@ -130,9 +130,9 @@ pub struct ImportProgress {
     /// here, and keeps `held_removals` because they exceed the limit on removals.
     pub removals: u64,
     pub held_removals: u64,
-    /// The previous pass kept versions because there were too many removals. No version is removed until all of them
-    /// are back at the source, or an operator has accepted the removals. Otherwise a damaged source would empty the
-    /// bucket over several passes.
+    /// Set if the previous pass kept versions because it exceeded the limit on removals. No version is then removed
+    /// until all kept versions are back at the source, or an operator has accepted the removals. Otherwise a damaged
+    /// source would empty the bucket over several passes.
     pub holds_removals: bool,
     /// Failures of the running pass, and of the last complete one.
     pub errors: u64,

@@ -1,9 +1,9 @@
-//! Lists the source on behalf of clients. The pages are always in byte order, and have common prefixes as S3 defines
-//! them.
+//! Lists the objects in the source of an import, to serve the list requests of clients. The pages are always in byte
+//! order, and have common prefixes as S3 defines them.
 //!
-//! Sources differ. MinIO and SeaweedFS do not continue after a common prefix with a delimiter other than `/`. If a page
-//! should begin after a common prefix, Garage returns that prefix again. SeaweedFS lists directories before their
-//! neighbours (`b/1` before `b-1`). This module uses only behaviour that all of them implement correctly.
+//! Sources differ. If the delimiter is not `/`, MinIO and SeaweedFS do not continue a listing after a common prefix. If
+//! a page should begin after a common prefix, Garage returns that prefix again. SeaweedFS lists directories before
+//! their neighbours (`b/1` before `b-1`). This module uses only behaviour that all of them implement correctly.
 
 use meridian_object::ListRequest;
 

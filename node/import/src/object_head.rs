@@ -13,7 +13,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_object::{Attributes, Checksum, ChecksumAlgorithm, Retention, RetentionMode};
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
-/// The name of the user metadata that marks an object at the source as written back from here.
+/// The name of a user metadata field. An import sets this field when it writes an object back, that is, when it copies
+/// the object from Meridian to the source.
 pub const WRITTEN_BACK: &str = "meridian-written-back";
 const CHECKSUMS: [(&str, ChecksumAlgorithm); 5] = [
     ("x-amz-checksum-crc64nvme", ChecksumAlgorithm::Crc64Nvme),

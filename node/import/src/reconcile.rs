@@ -35,7 +35,7 @@ pub struct HereVersion {
     pub size: u64,
     /// No client has written or deleted this version here.
     pub is_imported: bool,
-    /// The version id at the source, if Meridian can use the same id.
+    /// The version id at the source. It is kept unless it has the format of Meridian's own ids or is invalid here.
     pub id: Option<String>,
 }
 
@@ -97,9 +97,9 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
         // only whole seconds.
         let last = if before == Some(version.modified_ms) { rank } else { 0 };
         before = Some(version.modified_ms);
-        // An imported version keeps its slot when older ones are removed at the source, so look for it here first. If
-        // Meridian can't use the source's id for a version, the version is matched by content. If several match, take
-        // the oldest one ranked above `last`.
+        // The version may already be imported. It must then keep its slot, even if older versions were removed at the
+        // source, so search the local versions first. If Meridian can't use the source's id for a version, the version
+        // is matched by content. If several match, take the oldest one ranked above `last`.
         let id = ImportedVersion::kept_id(id);
         let of_time = here.iter().rev().filter(|there| there.modified_ms == version.modified_ms && there.id == id);
         let mut known = of_time.filter(|there| there.version != VersionId::Null).filter(|there| match id {

@@ -31,7 +31,8 @@ pub struct ImportReport {
     pub rate: u64,
     /// The remaining time at the present rate; `None` if it is not known.
     pub left_ms: Option<u64>,
-    /// Failures of the running passes, or of the last ones. They are tried again.
+    /// The number of failures in each bucket's running pass, or in its last pass if none is running. Failed operations
+    /// are retried.
     pub errors: u64,
     /// Versions that can't be imported.
     pub skipped: u64,
@@ -110,7 +111,8 @@ pub struct StartBucket {
 pub struct ChangeRequest {
     pub paused: Option<bool>,
     pub cut_over: Option<bool>,
-    /// The next pass removes all versions that were deleted at the source, without a limit.
+    /// The next pass removes all versions that were deleted at the source. The usual limit on the number of such
+    /// removals does not apply to that pass.
     pub accept_deletes: bool,
     pub bytes_per_second: Option<u64>,
     /// A further pass begins at once.
@@ -189,8 +191,9 @@ impl Imports {
             // Remove the progress of an earlier import. It would make this import look finished.
             self.objects.change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None)).await?;
             let row = self.objects.set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
-            // Create a progress document now. Otherwise an import whose link is removed before its first page would
-            // leave no record, and would be neither reported nor cleaned up.
+            // Create a progress document now. An operator may end the import, which removes its `ImportLink`, before
+            // the worker has stored any progress. Without this document, such an import would leave no record, and
+            // would be neither reported nor cleaned up.
             let (name, datacenter) = (request.name.clone(), Some(datacenter));
             let progress = ImportProgress { name, datacenter, ..ImportProgress::default() };
             let text = serde_json::to_string(&progress).map_err(|error| ObjectError::Storage(error.to_string()))?;

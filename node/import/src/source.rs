@@ -40,7 +40,8 @@ use crate::xml::{Element, XmlError};
 
 /// The timeout for the headers of a response, and for a body that is read into memory.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
-/// The lowest rate at which a source must accept objects that are written back, in bytes per second.
+/// The lowest expected upload rate to the source, in bytes per second. It determines the timeout of `Source::put`,
+/// which writes an object from Meridian back to the source.
 const WRITTEN_PER_SECOND_MIN: u64 = 1 << 20;
 /// How long a body may pause.
 const IDLE_MAX: Duration = Duration::from_secs(60);

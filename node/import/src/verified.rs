@@ -63,7 +63,8 @@ pub struct Expected {
     /// The sizes of the parts, and the MD5 of their MD5s; empty for an object without parts.
     pub part_sizes: Vec<u64>,
     pub parts_md5: Vec<u8>,
-    /// A checksum over all bytes is verified. A checksum over parts is only stored.
+    /// The source's checksum. It is verified if it was computed over the whole object. A composite checksum, which is
+    /// computed from the checksums of the parts, is stored without verification.
     pub checksum: Option<Checksum>,
 }
 

@@ -86,7 +86,8 @@ impl Imports {
         let buckets = self.objects.list_buckets().await?;
         let is_due = |bucket: &BucketRow| match self.linked(bucket) {
             Ok(Some(linked)) => linked.link.datacenter == self.objects.datacenter(),
-            // Without a link, the import may still have to clean up. Its progress shows whether it has finished.
+            // The bucket has no link to a source. The link is removed when an import ends, and the import may still
+            // have to clean up after that. The saved progress shows whether it has finished.
             Ok(None) => progress_of(bucket)
                 .is_some_and(|progress| !progress.finished && progress.datacenter == Some(self.objects.datacenter())),
             Err(error) => {
@@ -149,8 +150,9 @@ impl Imports {
         }
     }
 
-    /// Waits until the gateways of all datacenters know that the import has begun or ended. They must write delete
-    /// markers before anything is copied, or the import could restore a deleted object (import-yields).
+    /// Waits until the gateways of all datacenters know that the import has begun or ended. During an import, a gateway
+    /// records each delete of a client with a delete marker. Nothing may be copied before all gateways do so, or the
+    /// import could restore a deleted object (import-yields).
     async fn wait_until_known(&self, bucket: &BucketRow, progress: &ImportProgress) -> Result<(), ObjectError> {
         let mut waited = Duration::ZERO;
         while !self.objects.knows_import_everywhere(bucket).await? {

@@ -126,7 +126,7 @@ struct Apply<'v, 'b, P: Plant> {
     state: PartitionState,
     usage: UsageChanges,
     /// A row that a local proposal creates must not refer to a needle that is stamped at or below this timestamp
-    /// (horizon-before-sweep). It is zero for other commands.
+    /// (horizon-before-sweep). The field is zero for all commands except `Command::Local`.
     horizon: Timestamp,
     /// The trace context of the proposal that is being applied.
     trace: Option<TraceContext>,

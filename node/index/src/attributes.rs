@@ -2,9 +2,9 @@
 //! write. Tags, locks and access control can be changed individually later.
 //!
 //! [`Attributes`] holds the values that are set with the write, and never changes. [`Annotations`] holds the values
-//! that are changed later, each with the stamp of its change. A change of tags in one datacenter and a new write of the
-//! key in another therefore do not undo each other: the stamps of the writes decide which version is current. Within
-//! one version, the latest change of each annotation wins.
+//! that are changed later, each with the stamp of its change. An annotation does not change the stamp of the write, and
+//! only the stamps of the writes decide which version is current. So a change of tags in one datacenter can't undo a
+//! new write of the key in another. Within one version, the latest change of each annotation wins.
 //!
 //! Invariants: `Annotations::join` is commutative, associative and idempotent (property test in `merge`); a merge never
 //! shortens a retention date that was set in COMPLIANCE mode.

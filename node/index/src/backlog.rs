@@ -46,8 +46,9 @@ pub fn unarrived(
         let (stamp, mutation) = (entry.stamp, entry.mutation.clone());
         let write = match version_in(entry) {
             Some((bucket, key, version)) => {
-                // A change of annotations counts no bytes, because they were replicated with the original write. Its
-                // row keeps the stamp of that write, which differs from the entry's stamp.
+                // A change of annotations (attributes that are changed after the write) counts as 0 bytes, because the
+                // object's bytes are replicated with the original write. Such a change is recognized by its stamps: the
+                // row keeps the stamp of the original write, which differs from the entry's stamp.
                 let body = version.body().filter(|_| version.stamp == stamp);
                 Unarrived {
                     stamp,

@@ -106,8 +106,8 @@ pub enum SettingChange {
     Code(Option<ReplicaCode>),
     /// `None` removes the document.
     Document(DocumentKind, Option<String>),
-    /// Changes only under a write freeze of all members (home-takes-all-writes). `None`: every datacenter accepts
-    /// writes.
+    /// The home changes only while all member datacenters have frozen the bucket, so that they refuse writes to it
+    /// (home-takes-all-writes). With `None`, the bucket has no home, and every datacenter accepts writes.
     Home(Option<DatacenterId>),
     ObjectLock(ObjectLock),
     /// Like `Document`, but conditional: sets the document to `text` only if it still equals `read`.
@@ -166,8 +166,9 @@ impl BucketSettings {
     /// How a write to this bucket determines its version.
     pub fn version_mode(&self) -> VersionMode {
         match self.versioning {
-            // Object lock overrides a suspension of versioning, because no locked version may be overwritten. The two
-            // can coincide if they were set concurrently, here or in another datacenter.
+            // Object lock overrides a suspension of versioning, because no locked version may be overwritten. A bucket
+            // can have both object lock and suspended versioning if the two settings were changed concurrently, here or
+            // in another datacenter.
             _ if self.object_lock.is_some() => VersionMode::Versioned,
             // A delete leaves a marker, so that the import does not restore the object (import-yields).
             Versioning::Off if self.document(DocumentKind::Import).is_some() => VersionMode::Suspended,

@@ -6,8 +6,9 @@
 //!
 //! Invariants:
 //! - Every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` plain bytes).
-//! - All needles of a run are stamped on the same side of every horizon. A horizon is a time below which unreferenced
-//!   needles may be deleted (horizon-before-sweep).
+//! - A run never crosses a horizon. A horizon is a point in time: needles that are older may be deleted if no row
+//!   refers to them (horizon-before-sweep). Horizons lie at multiples of `HORIZON_STEP`, so the stamps of all needles
+//!   of a run lie between two consecutive horizons.
 //! - The stored form of a reference to one chunk is the same as before runs existed.
 
 use std::time::Duration;
@@ -34,7 +35,8 @@ fn step_of(at: Timestamp) -> u64 {
     at.raw() >> (Timestamp::LOGICAL_BITS + HORIZON_STEP_BITS)
 }
 
-/// A piece of an object: one needle or a run of needles. Its end offset in the volume shows whether a mirror has it.
+/// A piece of an object: one needle or a run of needles. A mirror of the volume contains the piece if the mirror's
+/// length is at least `end_offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredRef", into = "StoredRef")]
 pub struct ChunkRef {

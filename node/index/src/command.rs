@@ -47,7 +47,8 @@ pub enum Command {
     /// Starts a new incarnation of this datacenter's log (rollback-detected). Changes nothing unless `to` is greater
     /// than the current incarnation. The response is `Response::Done`.
     RaiseIncarnation { to: Incarnation },
-    /// Reports that every member has everything stamped at or below these times, and releases the rows up to them
+    /// Reports that every member has everything stamped at or below these times, and deletes what is no longer needed
+    /// up to these times: tombstones, and the cursors that rows keep to detect concurrent writes
     /// (reclaim-after-all-members, concurrency-without-clocks). Lower times change nothing. The response is
     /// `Response::Stable`.
     Stable(StableTimes),
@@ -61,8 +62,9 @@ pub enum Command {
     /// volumes that it owns. A row stays if it was superseded after the stable-data time, or if its chunks are lent to
     /// another key (reclaim-after-all-members). From feature level 2 on. The response is `Response::Done`.
     Reclaimed { rows: Vec<ReclaimName> },
-    /// Removes entries of a log up to this position, but only those that are released (trim-the-released). The newest
-    /// entry of the log always stays. From feature level 2 on. The response is `Response::Stable`.
+    /// Removes entries of a log up to this position, but only those that are released, which means that every member
+    /// has applied them (trim-the-released). The newest entry of the log always stays. From feature level 2 on. The
+    /// response is `Response::Stable`.
     TrimLog { origin: DatacenterId, through: OriginCursor },
     /// From now on tombstones are written where listings do not scan them. From feature level 2 on. The response is
     /// `Response::Done`.
@@ -454,7 +456,7 @@ pub enum Outcome {
     BucketUpdated,
     UserStored,
     /// The proposal's stamp is not above the greatest applied stamp. Propose it again with a timestamp greater than
-    /// `above` (stamps-only-rise). This outcome is not remembered.
+    /// `above` (stamps-only-rise). This outcome is not stored under the request id, so a retry is evaluated again.
     Restamp {
         above: Timestamp,
     },
@@ -493,7 +495,8 @@ pub enum Outcome {
     TookTooLong,
     DatacenterStored,
     DatacenterRefused(DatacenterRefusal),
-    /// The partition is being copied from another datacenter, and may be missing rows. This outcome is not remembered.
+    /// The partition is being copied from another datacenter, and may be missing rows. This outcome is not stored under
+    /// the request id, so a retry is evaluated again.
     Incomplete,
     /// `at` is the stamp that identifies the new loan. `None` means that the operation was refused, because the version
     /// is already lent.
@@ -511,8 +514,8 @@ pub enum RemoteOutcome {
     /// The batch does not begin at the cursor: it is a duplicate, or entries before it are missing
     /// (entry-never-skipped).
     Ignored(Cursor),
-    /// The batch cannot be applied, and no part of it was applied. The stream is held and shows the reason
-    /// (entry-never-skipped).
+    /// The batch cannot be applied, and no part of it was applied. The replication stream stops at this batch (it is
+    /// *held*), and its status shows the reason (entry-never-skipped).
     Rejected {
         cursor: Cursor,
         reason: String,
@@ -566,8 +569,8 @@ pub enum Mutation {
         row: Box<ObjectVersion>,
         chunks: Vec<ChunkRef>,
     },
-    /// The null version of a renamed object under its new key, with the chunks from its old names. From feature level 2
-    /// on.
+    /// Writes a renamed object as the null version of its new key. The object keeps the chunks that it had before the
+    /// rename. `old_names` lists its earlier names, which every datacenter must remove. From feature level 2 on.
     Renamed {
         bucket: BucketId,
         key: ObjectKey,

@@ -2,8 +2,9 @@
 //!
 //! Versions of objects, tombstones, buckets, users, groups and datacenters are compared. Uploads, conflicts, usage, the
 //! reclaim queue, logs and cursors are local to each datacenter and are not compared. Within a row, only the fields
-//! that replication keeps equal are compared. The comparison ignores a row's cursors, which a datacenter may already
-//! have released, and the position of its log entry. It also ignores under which key a tombstone is stored.
+//! that replication keeps equal are compared. The comparison ignores the cursors that are stored in a row, because a
+//! datacenter may already have removed them. It ignores the position of the row's log entry. It also ignores under
+//! which key a tombstone is stored.
 //!
 //! Invariants: datacenters that have applied the same entries have equal contents, in whatever order the entries
 //! arrived; `judge` reports no difference that a log entry in transit will remove.

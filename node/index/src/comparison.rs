@@ -1,10 +1,10 @@
 //! Compares a partition of two datacenters row by row, while both are written to.
 //!
 //! The datacenter that compares reads its own rows in ranges and requests fingerprints of the same ranges from the
-//! other one. Each computes its fingerprints as of a comparison point that both have applied. A range that differs is
-//! divided, until few enough rows are left to be listed. The rows themselves then show whether a change is in transit,
-//! or which row is right (`compared_rows`). If the rows are not sufficient, the retained replication logs are consulted
-//! (`logged`).
+//! other one. Each datacenter computes its fingerprints as of the comparison point: it includes only the writes that
+//! both datacenters have applied. A range that differs is divided, until few enough rows are left to be listed. The
+//! rows themselves then show whether a change is in transit, or which row is right (`compared_rows`). If the rows are
+//! not sufficient, the retained replication logs are consulted (`logged`).
 //!
 //! [`Comparison`] makes the requests, and [`respond`] computes the replies. Neither uses the network: the callers
 //! transport [`ComparisonRequest`] and [`ComparisonReply`] between them.
@@ -33,7 +33,8 @@ use crate::rows::{ObjectVersion, ReclaimRow, Row, row};
 
 /// The number of rows in each range that is compared.
 const ROWS_IN_RANGE: usize = 4096;
-/// Most rows of a range that a fingerprint covers. A range with more rows differs anyway.
+/// The maximum number of rows that a fingerprint covers. The comparing datacenter chooses ranges in which it has at
+/// most `ROWS_IN_RANGE` rows. So a range that exceeds this limit in the other datacenter differs anyway.
 const ROWS_IN_FINGERPRINT_MAX: u64 = 65_536;
 /// Most ranges in a request.
 const RANGES_MAX: usize = 64;
@@ -117,7 +118,8 @@ pub fn decode_corrections(bytes: &[u8]) -> Result<Vec<Correction>, RecordError> 
     decode_record(RecordKind::Corrections, CORRECTIONS_VERSION, bytes)
 }
 
-/// A row that differs although both datacenters have applied every write that either of them shows.
+/// A row that differs between the two datacenters, and not because a change is in transit: both datacenters have
+/// applied the writes that produced the two versions of the row.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Difference {
     /// The key of the row.
@@ -250,7 +252,8 @@ impl<P: Plant> Comparison<P> {
         self.compared
     }
 
-    /// The next request; `None` when everything was compared. Pass the reply to `take`, with the same view.
+    /// The next request; `None` when everything was compared. Pass the reply to `take`, together with the same snapshot
+    /// `kv`.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row of the partition's own state is damaged.
@@ -492,7 +495,8 @@ fn fingerprints(kv: &dyn KvRead, point: &ComparisonPoint, ranges: &[KeyRange]) -
     Ok(prints)
 }
 
-/// For each row that has changed since a point, the version that was the newest at that point, by row key.
+/// Finds the rows that have changed since the comparison point. Returns a map from the key of each such row to the
+/// version that was the newest at that point.
 fn superseded_since(
     kv: &dyn KvRead,
     point: &ComparisonPoint,

@@ -1,7 +1,7 @@
 //! Writes that lost a conflict and can still be restored (docs/adr/0224).
 //!
 //! The loser of a conflict is in the reclaim queue like every superseded version. Unlike other superseded versions, it
-//! is not reclaimed for a week.
+//! is kept for a week before it is reclaimed.
 //!
 //! Invariants: a loser is no longer kept once its key is deleted. If several writes of one datacenter lost against the
 //! same winner, only the last of them is kept.

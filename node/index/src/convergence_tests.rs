@@ -140,8 +140,9 @@ impl World {
         assert_eq!(self.groups[group].kv, before, "seed {}: a retry changed something", self.seed);
     }
 
-    /// `source` sends a batch of a random origin's log to a random destination. The batch usually follows the
-    /// destination's current cursor. Sometimes it follows the start of the log or the cursor of another datacenter.
+    /// `source` sends a batch of a random origin's log to a random destination. The batch usually begins at the
+    /// destination's current cursor. Sometimes it begins at the start of the log, or at the cursor of another
+    /// datacenter.
     fn send(&mut self, source: usize) {
         let to = self.random.below(self.groups.len());
         let origin = self.random.below(self.groups.len());

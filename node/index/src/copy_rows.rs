@@ -1,13 +1,14 @@
 //! The progress of a full copy of a partition from another datacenter. The progress is stored in one committed row, so
 //! that a new leader or a restarted node can continue the copy.
 //!
-//! A copy merges rows (`apply::adopt`), and so it may read them from several views (snapshots of the source), one after
-//! the other. At the end, the cursor of each log moves to the lowest position that any of these views had in that log.
-//! The rows of a later view may already contain writes after that position. Those writes are applied again from the
-//! logs, which changes nothing (absence-is-merged).
+//! The copied rows are merged into the local rows (`apply::adopt`), so they do not have to come from a single view (a
+//! snapshot of the source). A copy may read several views, one after the other. Each view contains the writes of each
+//! replication log up to some position. At the end of the copy, the local cursor of each log moves to the lowest of
+//! these positions. The rows of a later view may already contain writes after that position. Those writes are applied
+//! again from the logs, which changes nothing (absence-is-merged).
 //!
-//! Invariants: `CopyRow::after` only increases within a copy; every view that was read covers all positions in
-//! `CopyRow::logs`.
+//! Invariants: `CopyRow::after` only increases within a copy; every view that was read contains all writes up to the
+//! positions in `CopyRow::logs`.
 
 use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
@@ -147,8 +148,9 @@ pub struct CopiedPart {
 
 impl CopiedPart {
     /// The greatest stamp in the view's logs. No row of the view has a greater one, because a log entry wrote each row.
-    /// Closed timestamps are ignored: they say nothing about rows, and the fast clock of an idle datacenter must not
-    /// advance the clock of another datacenter.
+    /// The closed timestamps of the logs are ignored, because they say nothing about rows. They also advance while a
+    /// datacenter is idle. If the clock of that datacenter is ahead, they would move the clock of the copying
+    /// datacenter forward.
     pub fn greatest(&self) -> Timestamp {
         self.logs.iter().map(|log| log.last).max().unwrap_or(Timestamp::ZERO)
     }

@@ -30,8 +30,9 @@ pub enum DatacenterState {
     /// No longer part of the cluster, for ever: its identity is not accepted again (identity-by-certificate).
     Forgotten,
     /// The datacenter will never return, and its identity is no longer accepted. It becomes `Forgotten` when the other
-    /// datacenters have agreed on how much of its data has survived among them. Until then it still counts for the
-    /// stable times, so these do not advance and no tombstones or bytes are released (`forgotten-leaves-last`).
+    /// datacenters have agreed on how much of its data has survived. Until then it is still included in the stable
+    /// times (the times up to which every datacenter has all writes). The stable times therefore do not advance, and no
+    /// tombstones or bytes are released (`forgotten-leaves-last`).
     Lost,
 }
 

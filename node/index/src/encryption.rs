@@ -3,8 +3,8 @@
 //! Decrypting the data key requires a master key, which is never stored here. The crate `meridian-object` encrypts and
 //! decrypts data keys.
 //!
-//! Invariants: these fields are written with the version and never change. A customer's key is never stored; the row
-//! holds only the data key that it seals.
+//! Invariants: these fields are written with the version and never change. A customer's key (SSE-C) is never stored.
+//! The row holds only the data key, sealed with the customer's key.
 
 use serde::{Deserialize, Serialize};
 

@@ -3,20 +3,20 @@
 //! ```text
 //! o bucket(16) key 00 00                            object: the null version
 //! o bucket(16) key 00 01 inverted stamp(9)          object: a version, newest first
-//! z …                                               a tombstone, under the rest of its object's row key
+//! z …                                               a tombstone: its object's row key, with z in place of o
 //! a                                                 marker: new tombstones are written under z
 //! v bucket(16)                                      marker: the bucket holds versions here
 //! l origin(1) incarnation(4) sequence(8)            log entry
 //! r origin(1)                                       the last entry that was trimmed from a log
 //! c origin(1)                                       cursor
 //! s                                                 partition state
-//! i request(16)   j slot(4)                         remembered outcome, and the ring that bounds them
-//! m upload(16)    n slot(4)                         outcome of a completed upload, and its ring
+//! i request(16)   j slot(4)                         outcome of a request; a ring of slots limits the i rows
+//! m upload(16)    n slot(4)                         outcome of a completed upload; a ring limits the m rows
 //! u bucket(16) key 00 upload(16)                    upload
 //! p bucket(16) key 00 upload(16) number(2)          part
 //! q stamp(9) bucket(16) key 00 00 superseded(9)     reclaim queue: a superseded version
 //! q stamp(9) bucket(16) key 00 01 upload(16) number(2)  … or part
-//! k loser(9) bucket(16) key 00                      conflict; of a bucket row with an empty key
+//! k loser(9) bucket(16) key 00                      conflict; the key is empty if a bucket row lost
 //! f bucket(16)                                      write freeze
 //! e bucket(16)                                      marker: the write freeze is open, and may still be lifted
 //! h                                                 number of open write freezes
@@ -301,7 +301,8 @@ pub(crate) fn parse_due_tombstone(row: &[u8]) -> Option<(Stamp, &[u8])> {
     Some((Stamp::from_bytes(*stamp).ok()?, object_row))
 }
 
-/// The key at which those rows of the reclaim queue begin whose successors are stamped above `through`.
+/// The first key of the reclaim queue whose superseding stamp is above `through`. The superseding stamp is the stamp of
+/// the write that replaced the version or part.
 pub(crate) fn reclaim_behind(through: Timestamp) -> Vec<u8> {
     match through.raw().checked_add(1) {
         Some(next) => join(b'q', &[&next.to_be_bytes()]),

@@ -1,8 +1,9 @@
 //! A small ordered key-value trait, the storage of every state machine: RocksDB in a node, an ordered map in
 //! simulation. Keys and values are bytes and are ordered bytewise; a value is read as a whole.
 //!
-//! The trait has no transactions: an apply reads through an [`Overlay`], which collects the writes, and the caller
-//! commits them as one atomic batch together with `last_applied`.
+//! The trait has no transactions: while a state machine applies a raft entry, it reads and writes through an
+//! [`Overlay`], which collects the writes. The caller then commits them as one atomic batch together with
+//! `last_applied`.
 //!
 //! Invariants: a scan visits each key of its range at most once and in order; an overlay returns its own writes, and
 //! writes nothing to its base.
@@ -53,7 +54,8 @@ pub trait KvRead: Send + Sync {
 /// Writes by key; `None` deletes.
 pub type WriteSet = BTreeMap<Vec<u8>, Option<Bytes>>;
 
-/// A view with uncommitted writes, which its reads return. Nothing is written to `base`.
+/// A view that adds uncommitted writes to `base`. Reads through the view see these writes. Nothing is written to
+/// `base`.
 pub struct Overlay<'a> {
     base: &'a dyn KvRead,
     writes: WriteSet,

@@ -1,13 +1,14 @@
-//! The object index of a partition and the catalog as state machines over a small ordered key-value trait.
+//! The state machines of the catalog and of each partition of the object index. They store their rows through a small
+//! trait for an ordered key-value store.
 //!
 //! A raft group passes each committed command to [`IndexMachine`], which returns a response and collects its writes in
 //! an overlay. The caller commits those writes as one atomic batch. Gateways and the replication driver read through
 //! the functions of [`queries`]. The crate uses no I/O, clock or randomness, so the same code runs in a node and in
 //! simulation.
 //!
-//! Invariants: `apply` depends only on the view and the command. A change is written atomically with its replication
-//! log entry, the row that it supersedes and the replication cursor. Datacenters that applied the same entries show the
-//! same objects, however the logs of the origins were interleaved.
+//! Invariants: `apply` depends only on the stored rows and the command. A change is written atomically with its
+//! replication log entry, the row that it supersedes and the replication cursor. Datacenters that applied the same
+//! entries show the same objects, regardless of how they interleaved the logs of the different datacenters.
 
 mod apply;
 mod attributes;

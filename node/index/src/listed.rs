@@ -42,7 +42,8 @@ pub struct ListedObject {
 
 impl ListedObject {
     /// Whether the object was imported; see `ObjectVersion::is_imported`. This tests whether the modification time
-    /// differs from the stamp. That is also true of a row that replaces a lost version (see `lost_versions`).
+    /// differs from the stamp. The two also differ in a row that replaces a lost version (see `lost_versions`), so this
+    /// returns true for such a row too.
     pub fn is_imported(&self) -> bool {
         self.modified_ms != self.stamp.timestamp.unix_ms()
     }

@@ -4,8 +4,9 @@
 //! A log is chained by hashes, and every datacenter has the same entries, so the entries can be trusted. Entries that
 //! every datacenter has applied are trimmed after a while. Their rows can then no longer be reconstructed.
 //!
-//! Invariants: a row that only one datacenter has is confirmed only if the retained logs of all datacenters reach back
-//! to its write, because a later delete could otherwise be missed; the number of entries that are read is limited.
+//! Invariants: if a row exists in only one of the two datacenters, it is confirmed only if the retained logs of all
+//! datacenters reach back to the time of its write. With shorter logs, a later delete could be missed. The number of
+//! entries that are read is limited.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
 //! Versions whose bytes were lost with a datacenter, and what each key falls back to.
 //!
-//! The reclaim queue keeps every superseded version completely until every member has the bytes of its successor. So if
-//! the bytes of a version were lost, the queue still has the previous version, if one existed.
+//! A version that is overwritten or deleted (superseded) moves to the reclaim queue. The queue keeps its row and its
+//! bytes until every member datacenter has the bytes of the version that superseded it. So if the bytes of a version
+//! were lost, the queue still has the previous version, if one existed.
 //!
 //! Invariants: a key falls back to the newest version that is complete; a version is never replaced by one that was
 //! written after it.
@@ -93,7 +94,7 @@ fn is_without_chunks(version: &ObjectVersion) -> bool {
 }
 
 /// Finds the version that a key falls back to. `lost` is the stamp of the key's lost null version. The result is the
-/// newest complete version that it has superseded, directly or indirectly.
+/// newest complete version among those that the lost version has superseded, directly or indirectly.
 fn fall_back_of(
     kv: &dyn KvRead,
     bucket: BucketId,

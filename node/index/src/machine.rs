@@ -24,7 +24,8 @@ pub trait Machine: Send + Sync + 'static {
     /// Applies one committed command: reads and writes through `view` and returns the encoded response. The caller
     /// commits the view's writes together with `last_applied`, or, on an error, none of them.
     ///
-    /// # Errors `MachineError` when data is damaged or the store fails. The group then stops. Input from a client or a
+    /// # Errors
+    /// `MachineError` when data is damaged or the store fails. The group then stops. Input from a client or a
     /// peer never causes an error.
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError>;
 }
@@ -38,7 +39,7 @@ pub enum MachineError {
     Command(#[source] RecordError),
     #[error(transparent)]
     Index(#[from] IndexError),
-    /// A row or a state that no apply can have written.
+    /// A row or a state that `apply` could never have written.
     #[error("state machine: {0}")]
     Invariant(String),
 }

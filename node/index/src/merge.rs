@@ -99,9 +99,9 @@ pub struct LostSetting {
 }
 
 /// Merges two rows of one bucket name (bucket-id-from-name). The row with more completed deletions wins. If the counts
-/// are equal, an active row wins over a deleted one, because it was created after that deletion. Buckets that were
-/// created concurrently and have equal counts become one bucket. Its owner is the first creator, and each setting has
-/// the value with the greatest stamp.
+/// are equal, an active row wins over a deleted one: both rows count the same last deletion, so the active bucket was
+/// created after it. Buckets that were created concurrently and have equal counts become one bucket. Its owner is the
+/// first creator, and each setting has the value with the greatest stamp.
 pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) -> BucketMerge {
     let whole = |stored: &StoredBucket| BucketMerge { merged: stored.clone(), lost: None, lost_settings: Vec::new() };
     let Some(existing) = existing else { return whole(incoming) };
@@ -147,7 +147,8 @@ fn merge_settings(row: &mut BucketRow, other: &BucketRow) -> Vec<LostSetting> {
     lost
 }
 
-/// Merges two rows of one user: the greater stamp wins for each register.
+/// Merges two rows of one user. The profile and each access key, policy, attachment and group membership have a stamp
+/// of their own. For each of them, the value with the greater stamp wins.
 pub fn merge_user(existing: Option<&UserRow>, incoming: &UserRow) -> UserRow {
     let mut merged = incoming.clone();
     let Some(existing) = existing else { return merged };

@@ -24,8 +24,9 @@
 //! renames from the old names in the log (`old_names`).
 //!
 //! Invariants: while a version is lent, and after it was taken, none of its chunks is reclaimed under the old key; each
-//! chunk is in a row of one of the partitions at any time, so that the search for unused needles finds it; a mark stays
-//! until no row of the old version is left or can arrive.
+//! chunk is in a row of one of the partitions at any time, so that the search for unused needles finds it; the mark
+//! that `EndLoan` writes (`MovedRow`) stays until the old partition has no row of the renamed version, and no such row
+//! can still arrive from another datacenter.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp, Timestamp};
@@ -67,8 +68,9 @@ pub struct DecisionRow {
     pub taken: Option<Stamp>,
 }
 
-/// How long a decision is kept after the horizon (see `reclaim::horizon`) has passed it. The old key's partition needs
-/// the decision to end the loan, so it may be unavailable for up to this long.
+/// How long a decision is kept after the horizon (see `reclaim::horizon`) has passed the stamp of its loan. The old
+/// key's partition needs the decision to end the loan. So that partition can be unavailable for up to this long, and
+/// still end the loan afterwards.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
 row!(LoanRow, LoanRow, 1);

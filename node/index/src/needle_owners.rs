@@ -24,7 +24,8 @@ pub struct NeedleOwner {
 
 /// The owners of these needles in one partition, at most `limit`.
 ///
-/// # Errors `IndexError` when the store fails. Damaged rows are skipped.
+/// # Errors
+/// `IndexError` when the store fails. Damaged rows are skipped.
 pub fn needle_owners(
     kv: &dyn KvRead,
     needles: &BTreeSet<(VolumeId, NeedleKey)>,

@@ -15,7 +15,8 @@
 //!
 //! Invariants (`one-owner-after-a-move`, docs/rules.md): a version is renamed only by the datacenter and log
 //! incarnation that wrote it, so it is never renamed twice. A `RenameRow` is dropped only when every datacenter has
-//! removed each old name. The bytes of a lost log are not deleted while that log still has a `RenameRow`.
+//! removed each old name. If a datacenter has lost entries of its log, it deletes no bytes while a `RenameRow` from an
+//! earlier incarnation of that log still exists.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Sound, Stamp, Timestamp};
@@ -64,8 +65,9 @@ pub struct OpenRename {
 }
 
 /// The old names that the object gets if datacenter `own` renames this version of `key`. Returns `None` if the version
-/// has to be copied instead. That is the case if it is not a null version with a body, if another datacenter or an
-/// earlier incarnation wrote it, if its chunks are in another datacenter's volumes, or if it has too many old names.
+/// has to be copied instead. That is the case if it is not a null version (S3's version without an id) with a body, if
+/// another datacenter or an earlier incarnation wrote it, if its chunks are in another datacenter's volumes, or if it
+/// has too many old names.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

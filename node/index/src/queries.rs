@@ -166,8 +166,8 @@ pub(crate) fn newest_version_without(
     Ok(newest.into_iter().next())
 }
 
-/// Chooses the current version: the null version or the newest other version, whichever has the greater `place`. If the
-/// null version is a tombstone, the other version always wins.
+/// Chooses the current version: the null version or the newest other version, whichever is newer according to
+/// `ObjectVersion::place`. If the null version is a tombstone, the other version always wins.
 pub(crate) fn current<V: Borrow<ObjectVersion>>(null: Option<V>, newest: Option<V>) -> Option<V> {
     match (null, newest) {
         (Some(null), Some(newest)) => {
@@ -597,7 +597,8 @@ pub fn log_entries(
 }
 
 /// The stamp of the entry at a position of an origin's log; `None` when this log has no entry there. A log always keeps
-/// its last entry, and its stamps ascend. So the stamp at a cursor is the greatest one that was applied.
+/// its last entry, so the entry at the origin's cursor can be looked up. Stamps ascend within a log, so that entry has
+/// the greatest stamp that was applied from the origin.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
@@ -676,14 +677,16 @@ pub fn stable(kv: &dyn KvRead) -> Result<StableTimes, IndexError> {
     Ok(stable_row(kv)?.times)
 }
 
-/// The part of an origin's log whose rows are not released yet: `[start, end)`.
+/// The key range `[start, end)` of the entries of an origin's log that are not released yet. An entry is released after
+/// every datacenter has applied it. The entry and its tombstone can then be removed.
 pub(crate) fn unreleased(row: &StableRow, origin: DatacenterId) -> (Vec<u8>, Vec<u8>) {
     let released = row.released.get(origin);
     (keys::log(origin, released.incarnation, released.sequence.next()), keys::log_of(origin).1)
 }
 
-/// Whether `Command::Stable(times)` would change anything here other than the times. It reads the next entry of each
-/// log and the next superseded row, so that no command is committed when nothing is due.
+/// Whether `Command::Stable(times)` would do more in this partition than store the new stable times. The caller uses
+/// this to avoid committing a command that has no work to do. The check reads the first unreleased entry of each log
+/// and the next superseded row.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -1,5 +1,5 @@
 //! Queries for the data that a partition may remove: superseded rows with their chunks, and log entries that every
-//! member has.
+//! member has. The successor of a superseded row is the write that has replaced or deleted it.
 //!
 //! A datacenter deletes its own needles of the rows that `reclaimable_after` returns. It then drops the rows with
 //! `Command::Reclaimed`.
@@ -24,8 +24,9 @@ use crate::moves::{LoanRow, MovedRow, chunks_elsewhere, has_moves, loan};
 use crate::queries::{collect, decode, read, scan, stable, stable_row, state, trimmed};
 use crate::rows::{ObjectVersion, Part, ReclaimRow, VersionId};
 
-/// If the partition no longer remembers the outcome of a request, a retry applies the request again. Versions of one
-/// key that were written within this time of each other may come from such a request, and then share their chunks.
+/// If the partition no longer remembers the outcome of a request, a retry applies the request again. The two attempts
+/// then write two versions of one key that share their chunks. This constant is the longest time that is assumed
+/// between two such versions.
 const RETRIES_MS_MAX: u64 = 60_000;
 
 /// Identifies the version or part that a row of the reclaim queue holds.
@@ -117,8 +118,8 @@ pub fn reclaimable_planted(plant: impl Plant, kv: &dyn KvRead, limit: usize) -> 
 }
 
 /// Like `reclaimable`, but starts after a row, and returns only rows whose successors are stamped at or below
-/// `through`. Omits versions that are lent to another key or were renamed after `through`, because such a rename may
-/// still be undone (see `moves` and `old_names`).
+/// `through`. Omits versions whose rename may still be undone: those that are being renamed (their chunks are lent to
+/// the new key), and those that were renamed after `through`. See `moves` and `old_names`.
 ///
 /// # Errors
 /// As `reclaimable`.
@@ -194,8 +195,9 @@ impl<'v> LiveChunks<'v> {
         if self.has_moves
             && let ReclaimRow::Version(ObjectVersion { version: VersionId::Null, stamp, .. }) = &found.row
         {
-            // one-owner-after-a-move: moved chunks stay in use, even if the request that wrote them was applied again
-            // before or after the move.
+            // A request that was applied twice has written two versions with the same chunks. If one of them was
+            // renamed, the new key uses these chunks, so they must not be deleted with the other version. This holds
+            // whether the second attempt came before or after the rename (one-owner-after-a-move).
             chunks.extend(chunks_elsewhere(self.kv, (found.bucket, &found.key), *stamp, RETRIES_MS_MAX)?);
         }
         Ok(chunks.iter().flat_map(ChunkRef::fids).map(|fid| (fid.volume, fid.key)).collect())
@@ -299,8 +301,8 @@ pub fn has_separate_tombstones(kv: &dyn KvRead) -> Result<bool, IndexError> {
     Ok(kv.get(keys::SEPARATE_TOMBSTONES)?.is_some())
 }
 
-/// How far each log can be trimmed if its last `kept` released entries are kept. Lists only logs with at least
-/// `ENTRIES_TRIMMED_MAX / 2` entries to trim.
+/// How far each log can be trimmed. Only released entries, which every member has applied, can be trimmed, and the last
+/// `kept` of them are retained. Lists only logs with at least `ENTRIES_TRIMMED_MAX / 2` entries to trim.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

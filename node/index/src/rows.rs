@@ -265,8 +265,9 @@ impl ObjectVersion {
         original.is_some_and(|original| self.kind != VersionKind::Tombstone || original.is_withdrawn())
     }
 
-    /// Whether it is the tombstone of a version that a client removed while its bucket was being imported. The import
-    /// must find this tombstone however late it reaches the key (import-yields).
+    /// Whether it is the tombstone of a version that a client removed while its bucket was being imported. Such a
+    /// tombstone is kept, because the import may reach the key at any later time and would otherwise restore the
+    /// version (import-yields).
     pub(crate) fn is_removal_during_import(&self) -> bool {
         self.kind == VersionKind::Tombstone && self.original.is_some() && !self.is_imported()
     }
@@ -308,8 +309,8 @@ const IMPORTED_PLACES_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) <
 /// one key that have the same time; the oldest has rank 1. The place is deterministic, so a retried import does not
 /// create a second version.
 ///
-/// All places are below the stamps of August 2024, when no cluster existed: they never collide with the stamp of a
-/// write.
+/// Read as a timestamp, every imported place is in August 2024 or earlier. No cluster existed then, so an imported
+/// place never equals the stamp of a write.
 pub fn imported_place(modified_ms: u64, rank: u16) -> Stamp {
     let rank = u64::from(rank).min((1 << RANK_BITS) - 1);
     let timestamp = Timestamp::from_raw((modified_ms.min(PLACED_MS_MAX) << RANK_BITS) | rank);
@@ -382,8 +383,8 @@ pub struct UploadChecksum {
     pub composite: bool,
 }
 
-/// A superseded row, kept completely until stable-data has passed the stamp that superseded it
-/// (reclaim-after-all-members).
+/// A superseded row. The whole row is kept until stable-data has passed the stamp of the mutation that superseded it
+/// (reclaim-after-all-members). Stable-data is the time up to which every datacenter has all writes and their bytes.
 #[expect(clippy::large_enum_variant, reason = "most rows of the queue are versions")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReclaimRow {
@@ -463,8 +464,8 @@ pub struct BucketHome {
 
 /// Why a partition refuses a bucket's mutations and uploads. `apply` refuses them while any attempt to delete or move
 /// the bucket holds a write freeze (freeze-bucket-everywhere). If the bucket has a home, `apply` also refuses them in
-/// every other datacenter (home-takes-all-writes). In the catalog, the row lists the undecided attempts of this
-/// datacenter. An attempt that is not listed there will never commit anything more.
+/// every other datacenter (home-takes-all-writes). The catalog has such a row too. It lists the attempts that this
+/// datacenter coordinates and that are still undecided. An attempt can commit its change only while it is in that list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteFreezeRow {
     /// In ascending order.

@@ -1,8 +1,8 @@
 //! The durable form of an object's annotations.
 //!
 //! Annotations are the properties that are changed after the write, such as tags. The first two variants of `Stored`
-//! are encoded like an `Option`. So a row whose user metadata was never changed keeps the encoding of older releases.
-//! The last variant is written from feature level 2 on.
+//! are encoded like an `Option`. Older releases stored an `Option`, so a row whose user metadata was never changed
+//! keeps their encoding. The last variant adds the changed user metadata, and is written from feature level 2 on.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

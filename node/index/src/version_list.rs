@@ -20,9 +20,9 @@ pub struct VersionListQuery {
     /// Keys that contain the delimiter after the prefix are rolled up into common prefixes. An empty delimiter is the
     /// same as `None`.
     pub delimiter: Option<String>,
-    /// The marker after which the page starts: a key, and optionally the place of one of its versions. Only keys and
-    /// common prefixes above the marker's key are listed. If a place is given, the older versions of the marker's key
-    /// are listed too.
+    /// The marker after which the page starts: a key, and optionally the sort position (`ObjectVersion::place`) of one
+    /// of its versions. The page lists the keys and common prefixes that sort after the marker's key. If a position is
+    /// given, the page begins with the versions of the marker's key that are older than that position.
     pub after: Option<(String, Option<Stamp>)>,
     /// The maximum number of items in the page, counting both versions and common prefixes. Zero gives an empty page
     /// that is not truncated.
@@ -93,8 +93,8 @@ struct Listing<'q> {
 
 impl Listing<'_> {
     /// The row at which the scan starts. If the page starts within a key, the scan starts after the marker's version.
-    /// That skips the row of the null version, which sorts first. So this function reads the null version and keeps it
-    /// for listing, unless an earlier page has listed it.
+    /// That skips the row of the null version, which is stored before the key's other versions regardless of its age.
+    /// So this function reads the null version and keeps it for listing, unless an earlier page has listed it.
     fn start(&mut self, kv: &dyn KvRead) -> Result<Option<Vec<u8>>, IndexError> {
         let Some((after, stamp)) = &self.query.after else { return Ok(None) };
         if let Some(prefix) = common_prefix(&self.query.prefix, self.delimiter, after) {

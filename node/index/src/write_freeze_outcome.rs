@@ -3,9 +3,9 @@
 //!
 //! A write freeze blocks a bucket's mutations during such an attempt. The coordinator may have died, so a datacenter
 //! checks the outcome before it lifts an abandoned freeze. Invariants: an attempt freezes the bucket in the catalog
-//! before it does so in any partition, and it freezes it there only once. It commits its change only while it holds the
-//! freeze in the catalog. So if a view of the catalog no longer shows the freeze, the view contains everything that the
-//! attempt will ever commit.
+//! first, and only then in the partitions. It never freezes the bucket in the catalog a second time. The attempt
+//! commits its change only while it holds the freeze in the catalog. So if a view of the catalog no longer shows the
+//! freeze, the view contains everything that the attempt will ever commit.
 
 use meridian_types::BucketId;
 

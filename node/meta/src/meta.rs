@@ -1,8 +1,8 @@
 //! `Meta`: all partitions, as seen from this node.
 //!
 //! `Meta` starts the raft groups with their background tasks, and dispatches each call to its partition. `proposer`
-//! orders the stamps, and `closing` closes timestamps. `replicas` starts and removes replicas when the group plan (the
-//! assignment of groups to nodes) changes.
+//! orders the stamps. `closing` advances each partition's closed timestamp, at or below which no further mutation is
+//! stamped. `replicas` starts and removes replicas when the group plan (the assignment of groups to nodes) changes.
 //!
 //! Invariants: before `start` returns, the clock has observed the greatest stamp of every partition on this node. The
 //! background tasks end at `shutdown`, or when the last handle is dropped.
@@ -421,7 +421,8 @@ impl Meta {
         self.command(partition, Command::Correct { corrections }, "corrected rows").await.map(drop)
     }
 
-    /// Records how far webhooks have received the events of a partition that this node leads (events-wait-for-accept).
+    /// Records up to which event each webhook has received the events of a partition (events-wait-for-accept). This
+    /// node must lead the partition.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.

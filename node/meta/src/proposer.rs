@@ -5,10 +5,10 @@
 //! committed. The caller does that, with the same request id (retry-under-request-id).
 //!
 //! Invariants: stamps are taken in the order of `Group::propose` calls, which is the order of the log. Once the clock
-//! has observed a timestamp, it issues only greater ones. It observes the stamps of a mutation's chunks before the
-//! mutation is stamped (closed-before-watermark). It observes the stamps in a batch from another datacenter before the
-//! batch is proposed (stamps-only-rise). Nothing is stamped while `Leadership::serving` is false. After an election,
-//! nothing is stamped until the clock has observed the partition's greatest stamp (stamps-only-rise).
+//! has observed a timestamp, it issues only greater ones. The clock observes the stamps of a mutation's chunks before
+//! the mutation is stamped (closed-before-watermark). It observes the stamps in a batch from another datacenter before
+//! the batch is proposed (stamps-only-rise). Nothing is stamped while `Leadership::serving` is false. After an
+//! election, nothing is stamped until the clock has observed the partition's greatest stamp (stamps-only-rise).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ pub(crate) struct Proposer {
     pub(crate) group: Group,
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) queue: mpsc::Receiver<Work>,
-    /// Notified after each applied mutation, so that the partitions are closed soon.
+    /// Notified after each applied mutation, so that the closed timestamps of the partitions advance soon.
     pub(crate) activity: Arc<Notify>,
     pub(crate) stop: watch::Receiver<bool>,
     leadership: watch::Receiver<Leadership>,

@@ -1,9 +1,9 @@
 //! Tracks which partitions have a replica on this node while the plan of the raft groups changes.
 //!
-//! A new replica is used for reads and proposals once it has caught up; until then the partition is reached through the
-//! other nodes, as without a replica. A replica that the plan no longer names stays in its group until the group has
-//! committed a membership change that removes this node. Then new calls go to the other nodes, the calls in progress
-//! finish, and the replica's rows are deleted.
+//! A new replica is used for reads and proposals once it has caught up; until then, calls go to the other nodes, as
+//! they do for a partition that has no local replica. A replica that the plan no longer names stays in its group until
+//! the group has committed a membership change that removes this node. Then new calls go to the other nodes, the calls
+//! in progress finish, and the replica's rows are deleted.
 //!
 //! Invariants: after startup, only `Follower` starts and removes replicas. Failed steps are retried. Every partition
 //! always has a `Slot`, with or without a local replica.

@@ -1,7 +1,8 @@
 //! Validates the checksums and size in a CompleteMultipartUpload request, and computes the assembled object's checksum.
 //!
-//! Invariants: the index state machine (`apply`) compares the ETags of the parts, so it assembles the same parts that
-//! were checked here. This module does not report errors that the state machine detects anyway, such as a missing part.
+//! Invariants: the object is assembled from the same parts that were checked here. A part may be replaced after this
+//! check, but the index state machine (`apply`) detects that, because it compares the ETags of the parts with those in
+//! the request. This module does not report errors that the state machine detects anyway, such as a missing part.
 
 use std::collections::BTreeMap;
 

@@ -77,8 +77,8 @@ impl Deleting {
         let mut others = self.write_freezing.raise_elsewhere().await?;
         let deadline = Instant::now() + LOGS_WAIT;
         self.write_freezing.await_logs(&others, |_| true, deadline).await?;
-        // Check again: the entries that were just applied predate their origin's write freeze, and may have added
-        // objects.
+        // Check again. The log entries that were just applied may have added objects, because other datacenters
+        // accepted these writes before they froze the bucket.
         if !is_empty(&self.inner.meta, self.bucket).await? {
             return Err(ObjectError::BucketNotEmpty(name.clone()));
         }

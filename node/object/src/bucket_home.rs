@@ -59,8 +59,9 @@ impl Objects {
     /// The bucket's home, if that is another datacenter. Uses only this node's state, and sends no request.
     pub fn home_elsewhere(&self, bucket: &BucketName) -> Option<DatacenterId> {
         let inner = &self.inner;
-        // Read the counter before the view, as in `bucket_row`. The read is not added to the causal token, because the
-        // home's response contains its own token.
+        // Read `applied` before the view, as in `bucket_row`, so that a row that is cached under this value is at least
+        // as recent. This read is not added to the client's causal token (the stamps that it has seen), because the
+        // response to a forwarded request contains a token from the home.
         let applied = inner.meta.applied(PartitionId::CATALOG).ok()?;
         let row = match inner.bucket_cache.get(applied, bucket) {
             Some(row) => row,
@@ -229,8 +230,9 @@ async fn release_everywhere(write_freezing: &WriteFreezeCoordinator) -> Result<(
     }
 }
 
-/// Finds the first member that made writes before its write freeze which `datacenter` has not applied yet. If `reports`
-/// contains no report from `datacenter`, returns `datacenter` itself.
+/// Checks whether `datacenter` has applied all writes that the other members made before their write freezes. Returns
+/// the first member whose writes are still missing there. If `reports` contains no report from `datacenter`, returns
+/// `datacenter` itself.
 fn first_missing_at(reports: &[WriteFreezeReport], datacenter: DatacenterId) -> Option<DatacenterId> {
     let Some(there) = reports.iter().find(|report| report.datacenter == datacenter) else { return Some(datacenter) };
     let applied = |origin: DatacenterId, partition: PartitionId| {

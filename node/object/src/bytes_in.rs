@@ -134,7 +134,8 @@ impl Drop for UncommittedChunks {
 }
 
 /// Chunks that a proposal references. If this value is dropped before the outcome is known, as when the client
-/// disconnects, the chunks are left to the search for unused needles.
+/// disconnects, the chunks are not deleted here. If no row references them, the background search for unused needles
+/// deletes them later.
 pub(crate) struct ProposedChunks {
     inner: Inner,
     chunks: Vec<ChunkRef>,

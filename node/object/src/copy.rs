@@ -50,8 +50,9 @@ pub struct CopyRequest {
     /// Set by the gateway if the copy changes something other than metadata, such as the storage class or the
     /// encryption. Copying an object onto itself is then allowed.
     pub changes: bool,
-    /// Computes the checksum of the copy. With `None`, the copy keeps the source's checksum. A composite checksum is
-    /// recomputed, because the copy has no parts. If the source has no checksum, the default algorithm is used.
+    /// Computes the checksum of the copy. With `None`, the copy keeps the source's checksum, with two exceptions. If
+    /// the source has a composite (multipart) checksum, a new one is computed with the same algorithm, because the copy
+    /// has no parts. If the source has no checksum, one is computed with the default algorithm.
     pub digest: Option<CopyDigest>,
 }
 

@@ -247,7 +247,7 @@ fn named_key(cluster_key: &ClusterKey, name: &str, version: u32) -> ClusterKey {
 }
 
 /// Extracts the name of a KMS key from its id. Clients send the id as `arn:aws:kms:REGION:ACCOUNT:key/NAME`,
-/// `…:alias/NAME` or the name alone.
+/// `…:alias/NAME` or the name alone. For an alias, the result keeps the prefix `alias/`.
 pub fn key_name(id: &str) -> &str {
     let Some(rest) = id.strip_prefix("arn:") else { return id };
     let resource = rest.splitn(5, ':').last().unwrap_or(rest);

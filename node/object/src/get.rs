@@ -1,6 +1,6 @@
 //! GET of an object or a range of it.
 //!
-//! Invariants: metadata, range and bytes all come from the same version (C10). The body delivers exactly `range`, or
+//! Invariants: metadata, range and bytes all come from the same version. The body delivers exactly `range`, or
 //! ends with an error.
 
 use std::ops::Range;

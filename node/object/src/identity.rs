@@ -108,7 +108,7 @@ pub struct KeyHolder {
     pub secret_key: SecretKey,
 }
 
-/// A user with the names of its policies, for explanations.
+/// A user with the names of its policies. It is used to explain why a request is allowed or denied.
 #[derive(Debug, Clone)]
 pub struct ExplainedUser {
     pub identity: Arc<Identity>,
@@ -239,7 +239,8 @@ impl Inner {
         let sealed = unsealed_text(&key.secret_key).ok_or_else(|| damaged("is not base64"))?;
         let opened = self.config.cluster_keys.open(Purpose::SecretKey, access_key, &sealed);
         let opened = opened.map_err(|error| match error {
-            // The secret was resealed when its key version was retired, but the new row has not arrived here yet.
+            // The version of the cluster key that sealed this secret was retired. The secret has been sealed again with
+            // another version, but the updated user row has not arrived here yet.
             SealError::UnknownKey(_) | SealError::RetiredKey(_) => ObjectError::unavailable(error.to_string()),
             _ => damaged(&error.to_string()),
         })?;

@@ -95,8 +95,8 @@ impl Objects {
     /// Stores one version.
     ///
     /// # Errors
-    /// Those of `put`. Only after `Unavailable` may the version have been committed. `Unavailable` is also returned if
-    /// the import has ended.
+    /// Those of `put`. After `Unavailable`, the version may or may not have been committed. After any other error, it
+    /// was not committed. `Unavailable` is also returned if the import has ended.
     pub async fn import_version(
         &self,
         bucket: &BucketRow,

@@ -3,8 +3,8 @@
 //! The list contains no key material. A key's versions are derived from the cluster key (`encryption`), so a node with
 //! an outdated list can still read objects.
 //!
-//! Invariants: a key that is not in the list can't be used to encrypt (seal) new data. Decryption is refused only if
-//! the key is disabled.
+//! Invariants: a key that is not in the list can't be used to encrypt (seal) new data. Such a key can still decrypt
+//! existing data. Decryption is refused only if the list marks the key as disabled.
 
 use std::fmt;
 

@@ -1,13 +1,16 @@
-//! Lifts write freezes whose coordinator failed, or could not reach the partitions that hold them
-//! (freeze-bucket-everywhere).
+//! Lifts write freezes that were left behind (freeze-bucket-everywhere). This happens when their coordinator fails, or
+//! can't reach the frozen partitions to lift the freezes itself.
 //!
 //! A write freeze blocks a bucket's writes during an attempt, which is one try to delete the bucket or to move its
-//! home. Each node checks the freezes periodically. A node aborts the attempts that it started but no longer runs, for
+//! home. The node that runs the attempt is its coordinator.
+//!
+//! Each node checks the freezes periodically. A node aborts the attempts that it started but no longer runs, for
 //! example because it has restarted. The catalog's leader also aborts attempts of other nodes that have lasted for
 //! `ABANDONED_AFTER`. An attempt can commit only while it holds its write freeze in the catalog, so lifting that freeze
 //! aborts it. The leader of a frozen partition queries the attempt's datacenter for the outcome, and lifts the freeze
-//! when the attempt is over. So lifting needs no notification, and does not rely on clocks. The write freezes of a
-//! deleted bucket are permanent: the partition records this once, and later rounds skip them.
+//! when the attempt is over. So a partition needs no notification from the coordinator to lift a freeze, and does not
+//! rely on clocks. The write freezes of a deleted bucket are permanent: the partition records this once, and later
+//! rounds skip them.
 //!
 //! Invariants: a write freeze is lifted only after the coordinating datacenter's catalog has reported the outcome.
 //! While that catalog is unreachable the freeze stays, because the change may have been committed. Each periodic check

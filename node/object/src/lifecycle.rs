@@ -6,7 +6,8 @@
 //! when a datacenter is lost.
 //!
 //! Invariants: each action carries the stamp of the version that it was decided for, and is refused if a newer version
-//! was written since. No action is taken on a version whose position in its key's history is unknown.
+//! was written since. If a walk begins in the middle of a key's versions, it takes no action on the first version that
+//! it sees, because it does not know when that version became noncurrent.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html>
 

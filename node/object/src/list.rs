@@ -1,7 +1,8 @@
 //! LIST: merges the ordered pages of the partitions into one.
 //!
-//! Invariants: every page takes a raft read index in each partition after the request arrived. If any partition can't
-//! be read, the whole page fails (listing-complete-or-error). The views of one page do not change while it is merged.
+//! Invariants: for every page, each partition is read at a raft read index that is taken after the request arrived. If
+//! any partition can't be read, the whole page fails (listing-complete-or-error). The views of one page do not change
+//! while it is merged.
 
 use futures::FutureExt;
 use futures::future::try_join_all;

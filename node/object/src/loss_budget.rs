@@ -1,6 +1,7 @@
 //! Enforces a bucket's loss budget (`loss-within-budget`): the time span of recent writes that may be lost with this
-//! datacenter. While the lag of at least one other datacenter is within the budget, a write is acknowledged at once.
-//! Otherwise the write waits until another datacenter has both its log entry and its bytes.
+//! datacenter. A write is acknowledged at once while the lag of at least one other datacenter is within the budget. If
+//! not all other datacenters store the write's bytes, the lag of every one of them must be within the budget. If the
+//! budget is exceeded, the write waits until another datacenter has both its log entry and its bytes.
 //!
 //! `meridian_replicator::LossBudget` is consulted twice. The first check is when a write arrives, so that a write that
 //! would be refused transfers no bytes. The second is when the write is durable here.
@@ -33,7 +34,8 @@ pub enum BudgetEvent {
     Waited,
     /// The write was refused, or its response was an error.
     Refused,
-    /// The write was acknowledged without a copy elsewhere although the budget was used up.
+    /// The budget was used up and no other datacenter had the write, but it was acknowledged because the budget's
+    /// `when_unreachable` is `Accept`.
     Uncovered,
 }
 

@@ -2,8 +2,9 @@
 //!
 //! The MD5 of one body is sequential and limited to about 0.6 GB per second, and S3 requires one for every object.
 //! Eight bodies in parallel take little longer than one. So a single thread hashes all large bodies while they arrive.
-//! To fill the lanes, the thread waits for as many bodies as were recently hashed together, eight at most. It starts
-//! earlier if a body is waiting for its hash. New pieces join between two hashing steps.
+//! Each body is passed to the thread in pieces. To fill the lanes, the thread waits until it has pieces of as many
+//! bodies as it recently hashed together, eight at most. It starts earlier if a body can't continue until its piece is
+//! hashed. The thread hashes in steps of `STEP_SIZE`, and adds newly arrived pieces between two steps.
 //!
 //! Invariants: a body is hashed in order, because the thread has only one piece of it at a time. The digests equal
 //! those of `Md5` (tested against that implementation). At most `QUEUE_MAX` pieces wait for the thread, and at most

@@ -1,5 +1,6 @@
 //! Limits the memory of running transfers with two budgets: one for small pieces, and one for chunks and large pieces.
 //!
+//! A piece is the part of a body that a transfer holds in one buffer. A small piece has at most `SMALL_SIZE_MAX` bytes.
 //! Every transfer may hold a small piece, however slowly its client reads or sends. Whole chunks and large pieces are
 //! for clients that transfer quickly. So a slow client never holds memory that other clients need.
 //!
@@ -13,8 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::ObjectError;
 
-/// The most memory held for a client that has not proved to be fast, in bytes. Volumes verify larger needles by blocks
-/// of this size.
+/// The most memory held for a client that has not proved to be fast, in bytes. It equals the size of the blocks in
+/// which a volume verifies a large needle.
 pub(crate) const SMALL_SIZE_MAX: usize = 64 << 10;
 /// The most small pieces at once. It equals the connection limit of a port.
 const SMALL_PIECES_MAX: usize = 4096;

@@ -10,8 +10,9 @@
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 
-/// A lane reads its share plus this many times the square root of the share. Keys are distributed by hash, so with 3
-/// only one page in a few hundred needs a second fetch.
+/// A lane's share is the page size divided by the number of lanes. A lane reads its share, and some extra rows: this
+/// factor times the square root of the share. Keys are distributed by hash, so with a factor of 3, only one page in a
+/// few hundred needs a second fetch.
 const SHARE_EXTRA_ROOTS: usize = 3;
 
 /// An entry, or a common prefix when `value` is `None`.

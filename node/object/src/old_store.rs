@@ -30,7 +30,7 @@ use crate::{
 };
 use crate::{Objects, VersionsPage};
 
-/// The page size that a listing switches to after a page whose objects were all deleted here. It is S3's maximum.
+/// If all objects of a page were deleted here, the listing continues with pages of this size. It is S3's maximum.
 const PAGE_AFTER_EMPTY: usize = 1000;
 /// The most pages of the old store that one listing reads to learn whether folders are empty. Folders that remain
 /// unchecked are listed.
@@ -205,8 +205,10 @@ impl Inner {
             Some(VersionName::Own(version)) => queries::version_row(&view, bucket.id, key, *version),
             Some(VersionName::Original(id)) => queries::imported_row(&view, bucket.id, key, id),
         };
-        // In two more cases the result is `Written`, so that the old store is not queried. A version with an id is
-        // immutable, so a local row is current. And an id that was generated here can't exist in the old store.
+        // `Written` means that the old store is not queried. Besides keys that a client has changed here, this applies
+        // in two cases. First, the request names a version id that has a local row. Such a version is immutable, so the
+        // row is up to date. Second, the request names an id that was generated here. Such an id can't exist in the old
+        // store.
         let has_id = version.is_some_and(|version| *version != VersionName::Own(VersionId::Null));
         let is_own = matches!(version, Some(VersionName::Own(id @ VersionId::Stamp(_))) if !id.is_imported());
         Ok(match row.map_err(index_error)?.filter(|row| !is_withdrawn(row)) {
@@ -275,7 +277,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes from a page of the old store the common prefixes in which clients have deleted everything here.
+    /// Removes a common prefix (folder) from a page of the old store if clients have deleted all of its objects here.
     async fn remove_deleted_folders(
         &self,
         old_store: &dyn OldStore,

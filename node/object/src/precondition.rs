@@ -43,7 +43,8 @@ impl EtagMatch {
 }
 
 impl Preconditions {
-    /// Checks the preconditions against content that a gateway derived from an object, and that has its own entity tag.
+    /// Checks the preconditions against content that a gateway derived from an object, such as a scaled image. Such
+    /// content has its own ETag, which the gateway passes in `etag`.
     ///
     /// # Errors
     /// `PreconditionFailed` (412) or `NotModified` (304).

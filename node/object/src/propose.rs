@@ -83,8 +83,9 @@ impl Inner {
 }
 
 impl Inner {
-    /// Adds to the causal token what the response reveals: the outcome's stamp or, if it has none, everything that the
-    /// partition has applied.
+    /// Updates the client's causal token, so that its later requests see at least the state that this response
+    /// reflects. If the outcome has a stamp, that stamp is added. Otherwise the stamp of the last applied entry of each
+    /// of the partition's logs is added.
     async fn note_outcome(&self, partition: PartitionId, outcome: &Outcome) {
         match outcome {
             Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. } | Outcome::Completed { stamp, .. } => {

@@ -4,9 +4,9 @@
 //! datacenter. The partitions count them (`meridian_index::Usage`). A write is checked before its body is received, if
 //! its size is known, and again before it is committed.
 //!
-//! Quotas are not checked in `apply`, because a partition knows only its own share. So concurrent writes can exceed a
-//! quota: writes on other nodes may go unnoticed for `USAGE_AGE_MAX`, and writes in other datacenters also for the
-//! replication lag.
+//! Quotas are not checked when a partition applies the write (`apply`), because a partition knows only its own share of
+//! the usage. So concurrent writes can exceed a quota: writes on other nodes may go unnoticed for `USAGE_AGE_MAX`, and
+//! writes in other datacenters also for the replication lag.
 //!
 //! Invariants: the refusal of a write is based on usage that was read after the write arrived. The exception is when a
 //! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Deletes are
@@ -43,7 +43,8 @@ const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a write waits for a new usage reading. After this timeout, the last known usage decides.
 const USAGE_WAIT: Duration = Duration::from_secs(2);
 /// The minimum interval between exact (linearizable) readings of the same usage. Without it, a client above its quota
-/// would cause a read of all partitions with each write. Such writes wait for the next reading and share it.
+/// would cause a read of all partitions with each write. Writes that need an exact reading within the interval wait for
+/// the next one and share it.
 const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The most buckets and accounts whose usage is cached; above it the whole cache is cleared.
 const SUBJECTS_MAX: usize = 1024;
@@ -207,8 +208,8 @@ impl Known {
     /// Decides on a write that adds `added`. Only an exact reading that began at `exact_since` or later may refuse the
     /// write. If `exact_since` is `None`, any recent reading may refuse it.
     fn decide(&mut self, quota: Quota, added: Stored, exact_since: Option<Instant>, now: Instant) -> Decision {
-        // This node's applied state is recent enough to allow a write. A refusal needs everything that was
-        // acknowledged, such as a delete through another node.
+        // This node's applied state is recent enough to allow a write. A refusal needs an exact reading, because this
+        // node may not have applied a delete that another node has already acknowledged.
         if self.read_at.is_none_or(|at| now.saturating_duration_since(at) > USAGE_AGE_MAX) {
             return Decision::Read { is_exact: false };
         }

@@ -1,4 +1,5 @@
-//! How long a running download may use the row that it began with.
+//! Limits how long a download may continue after its object was replaced or deleted. A download begins by reading the
+//! object's row in the index, which contains the locations of the bytes.
 //!
 //! The bytes of an object are deleted some time after every datacenter has applied its replacement or deletion
 //! (reclaim-after-all-members). A download therefore reads its row again from time to time. While the row exists, the

@@ -25,7 +25,8 @@ pub(crate) struct ReadRow {
     pub(crate) chunks: Vec<ChunkRef>,
     /// Limits how long a download may use this row. Only `row_here` sets it.
     pub(crate) lease: Option<ReadLease>,
-    /// The object's bytes, if they exist only in the store that the bucket is imported from. `chunks` is then empty.
+    /// Set while the bucket is imported from another store and this object has not been copied yet. It provides the
+    /// object's bytes from that store. `chunks` is then empty.
     pub(crate) there: Option<Arc<dyn OldBytes>>,
 }
 
@@ -85,8 +86,9 @@ impl Inner {
         };
         let found = found.map_err(index_error)?;
         match &found {
-            // Record what the causal token must cover. Without versioning, this is the key's only row, and after a
-            // delete the tombstone carries the stamp. So the row's stamp is enough.
+            // Record which writes this read has seen, for the causal token of the response. Without versioning, a key
+            // has only one row. That row carries the stamp of the last write, or of the last delete if it is a
+            // tombstone. So the row's stamp is enough.
             Some(row) if row.version == VersionId::Null && bucket.settings.versioning == Versioning::Off => {
                 self.trace.note_row(partition, row, self.config.datacenter);
             }

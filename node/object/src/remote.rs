@@ -59,8 +59,9 @@ pub trait RemoteBytes: Send + Sync {
     /// (`replication_backpressure`). The delay is limited.
     async fn before_append(&self, _size: usize) {}
 
-    /// Waits until this datacenter has all writes of other datacenters that the token names (session-waits-for-token).
-    /// The wait has a time limit.
+    /// A causal token contains, for each datacenter, the greatest stamp that a client has seen. Waits until this
+    /// datacenter has received the other datacenters' writes up to these stamps (session-waits-for-token). The wait has
+    /// a time limit.
     ///
     /// # Errors
     /// `RemoteError`: one of the datacenters is not a member (`NotFound`), or its writes did not arrive in time.
@@ -105,7 +106,8 @@ pub trait RemoteBytes: Send + Sync {
     fn count_budget(&self, _bucket: BucketId, _event: BudgetEvent) {}
 }
 
-/// The other members of the cluster, as seen by an attempt to delete a bucket or to move its home
+/// The calls to the other datacenters (members) that are needed to delete a bucket or to move its home. Each attempt at
+/// such an operation first blocks writes to the bucket in every member. This block is called a write freeze
 /// (freeze-bucket-everywhere).
 #[async_trait]
 pub trait RemoteBuckets: Send + Sync {

@@ -1,8 +1,9 @@
 //! Renames an object within its bucket, without moving its bytes. `moves` in `meridian_index` describes the protocol.
 //!
 //! The bytes can stay in place only in buckets without versioning, and only for objects that were written in this
-//! datacenter (ADR 0226). The partition of the old key lends the object's chunks, the partition of the new key takes
-//! them, and then the loan ends. All other objects are copied and deleted.
+//! datacenter (ADR 0226). All other objects are copied and deleted. A rename in place has three steps: the partition of
+//! the old key lends the object's chunks, the partition of the new key takes them, and the loan ends. The node that
+//! runs these steps is the coordinator.
 //!
 //! Invariants: at any time, the complete object exists under at least one of its names. The partition of the new key
 //! decides whether the rename succeeded. If the coordinator fails, another node ends the rename according to that
@@ -220,8 +221,8 @@ impl Inner {
         to: ObjectKey,
         condition: Condition,
     ) -> Result<Option<RenameOutcome>, ObjectError> {
-        // While the object is lent, its tags and locks do not change. So the new name gets the version that is read
-        // here.
+        // Read the version again, because its tags and locks may have changed before the loan began. They do not change
+        // while the object is lent, so the new name gets their latest state.
         let found = self.stored_version(bucket, &loan.key).await?.filter(|(found, _)| found.stamp == loan.version);
         let found = found.and_then(|(version, old_names)| Some((version.body()?.clone(), old_names?)));
         let etag = found.as_ref().map(|(body, _)| body.etag.clone()).unwrap_or_default();
@@ -238,7 +239,7 @@ impl Inner {
                 }
                 stamp
             }
-            // The step may have been committed although it seems to have failed.
+            // `TakeChunks` may have been committed despite the error, so request the decision of the new partition.
             Err(error) => match self.settle(&loan, target).await {
                 Ok(Some(stamp)) => stamp,
                 Ok(None) => return Err(error),

@@ -21,7 +21,8 @@ use crate::ack::Written;
 use crate::loss_budget::BudgetOf;
 use crate::{Ack, ObjectError, Objects, RemoteError, WrittenPlaces};
 
-/// The header of a request that waits for the writes that a token names.
+/// The request header that contains a causal token. The request waits until this datacenter has the writes that the
+/// token names.
 pub const AFTER_HEADER: &str = "x-meridian-after";
 
 /// A record of the reads and writes of one request. Clones share the record. The default records nothing: it is for
@@ -154,9 +155,9 @@ impl RequestTrace {
     /// of its own.
     pub(crate) fn note_view(&self, partition: PartitionId, view: &dyn KvRead, own: DatacenterId) {
         self.record(|record| {
-            // Use the stamps of log entries, not closed timestamps, which reveal nothing to the client. Also, a closed
-            // timestamp may have reached only this datacenter. If its origin then went down, the session would block in
-            // all other datacenters.
+            // Note the stamp of the last entry of each log, not the log's closed timestamp. A closed timestamp is not a
+            // write, so the client can't have seen it. It may also have reached only this datacenter. If the datacenter
+            // that issued it then went down, requests with this token would block in all other datacenters.
             let Ok(state) = queries::state(view) else { return };
             let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
             for (origin, last) in state.cursors.iter().chain([(own, head)]) {

@@ -1,8 +1,8 @@
-//! Finds the keys that are sealed under a version of the cluster key: secret keys of users, and data keys of objects. A
-//! version can be retired when nothing is sealed under it any more.
+//! Finds the keys that are sealed (encrypted) under a given version of the cluster key. These are secret keys of users,
+//! and data keys of objects. A version of the cluster key can be retired when nothing is sealed under it any more.
 //!
-//! Secret keys are sealed again under the current version. Data keys are not. To replace an object's data key, copy the
-//! object onto itself.
+//! This module can reseal secret keys under the current version. It does not reseal data keys. To replace an object's
+//! data key, copy the object onto itself.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;

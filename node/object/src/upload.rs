@@ -435,8 +435,8 @@ impl Inner {
     }
 
     /// Verifies the checksums and the size that the client has stated. Returns the checksums and the encryption of the
-    /// object to be assembled. `apply` compares the ETags of the parts, so a part can't be replaced unnoticed after
-    /// this check.
+    /// object to be assembled. The index state machine compares the ETags of the parts when it applies the Complete, so
+    /// a part can't be replaced unnoticed after this check.
     async fn completed(
         &self,
         bucket: &BucketRow,
@@ -445,7 +445,8 @@ impl Inner {
         let view = self.read(self.partition(bucket.id, &request.key)).await?;
         let row = queries::upload(&view, bucket.id, &request.key, request.upload).map_err(index_error)?;
         let Some(row) = row else {
-            // This may be a repeated Complete. Its part rows are gone, so the volumes of its bytes are unknown.
+            // This may be a repeated Complete. The first Complete has removed the rows of the parts, so it is unknown
+            // which volumes hold the object's bytes. A remote acknowledgement must then wait for all datacenters.
             self.trace.note_bytes_anywhere();
             return Ok((Vec::new(), None));
         };

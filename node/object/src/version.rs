@@ -126,7 +126,8 @@ impl Objects {
 }
 
 impl Inner {
-    /// A page without the versions that exist only in the store that the bucket is imported from.
+    /// Lists one page of the versions that Meridian itself stores. While the bucket is being imported from another
+    /// store, the page omits the versions that have not been imported yet.
     pub(crate) async fn list_versions_here(
         &self,
         bucket: BucketId,

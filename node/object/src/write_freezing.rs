@@ -3,13 +3,15 @@
 //!
 //! Every datacenter commits a write freeze in each of its partitions. It reports whether the bucket is empty there, the
 //! positions of its logs, and how far it has applied the logs of the other datacenters. The catalog of the coordinating
-//! datacenter is frozen first, and decides the outcome. The agreed change commits only while this attempt holds the
-//! catalog's freeze, and the same entry releases that freeze. The coordinator may fail, or may not reach all members.
-//! Each frozen partition then queries that catalog for the outcome, and lifts its freeze itself (`left_write_freezes`).
+//! datacenter is frozen first, and decides the outcome. Each run of this protocol is an attempt, and each freeze
+//! belongs to one attempt. The agreed change commits only while its attempt holds the catalog's freeze. The log entry
+//! that commits the change also lifts that freeze. If the coordinator fails or does not reach all members, each
+//! partition that is still frozen queries the coordinator's catalog for the outcome, and lifts its freeze itself
+//! (`left_write_freezes`).
 //!
-//! Invariants: the catalog's freeze is raised only once. It is raised and lifted before those of the partitions. A
-//! freeze is lifted only when its attempt can no longer commit, so it stays while the catalog is unreachable. The entry
-//! that lifts a partition's freeze also records the bucket's current home from the catalog.
+//! Invariants: an attempt raises (sets) the catalog's freeze only once. It is raised and lifted before those of the
+//! partitions. A freeze is lifted only when its attempt can no longer commit, so it stays while the catalog is
+//! unreachable. The entry that lifts a partition's freeze also records the bucket's current home from the catalog.
 
 use std::time::Duration;
 

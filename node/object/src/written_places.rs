@@ -3,8 +3,8 @@
 //! writes there (read-your-write-anywhere).
 //!
 //! A causal token (session-waits-for-token) is too coarse for this, because it names one stamp for the whole
-//! datacenter. The closed timestamp of every partition would have to reach that stamp, which can take seconds. An entry
-//! of one partition arrives in a round trip.
+//! datacenter. The forwarding datacenter would have to wait until the closed timestamp of every partition has reached
+//! that stamp, which can take seconds. Waiting for one entry of one partition takes only a round trip.
 //!
 //! Invariants: each stamp belongs to an entry of this datacenter's own log in that partition. The text form has at most
 //! `TEXT_LENGTH_MAX` bytes, because more than `PLACES_MAX` partitions are written as `many`.

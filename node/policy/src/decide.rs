@@ -1,8 +1,8 @@
 //! Decides whether a request is allowed, based on the caller's policies, the bucket's policy and the ACLs.
 //!
 //! - A caller in the account of the bucket's owner needs one allow. It can come from the caller's own policies, or from
-//!   a bucket policy that names the caller itself. A caller that is the account itself needs no policy. If the bucket
-//!   policy names only the account, the caller's own policies decide.
+//!   a bucket policy that names the caller itself. If the bucket policy names only the caller's account and not the
+//!   caller, the caller's own policies decide. A caller that is the account itself (its root user) needs no policy.
 //! - A session is also limited by its session policy, unless the bucket policy grants the action to the session itself
 //!   and not only to its role.
 //! - A caller of another account, or an anonymous one, needs an allow from the bucket: its policy, or an ACL.

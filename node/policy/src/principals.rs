@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Names are reused: a new user with a deleted user's name must not get the grants of the old one. A policy is
-//! therefore stored with ids and shown with names; if the user no longer exists, the id is shown. Documents that older
-//! versions stored with names are compared by name.
+//! therefore stored with ids and shown with names; if the user no longer exists, the id is shown. Older releases stored
+//! policies with names. In those policies, callers are still matched by name.
 //!
 //! Invariant: converting names to ids never widens a policy. The stored form matches only principals that the submitted
 //! form matched at that time.
@@ -45,8 +45,9 @@ pub(crate) struct Visitor<'a> {
     pub owner: &'a str,
 }
 
-/// How specifically a statement names a caller. Within one account, a grant to the session itself needs no other allow,
-/// while a grant to its role is still limited by the session's policy.
+/// How specifically a statement names a caller. This matters if the caller and the resource belong to the same account.
+/// A statement that names the caller's session is then enough to allow a request. A statement that names only the
+/// session's role is still limited by the session's policy.
 ///
 /// Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html>
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

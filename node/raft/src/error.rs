@@ -45,7 +45,7 @@ pub enum ReadError {
     NotLeader { leader: Option<NodeId> },
     #[error("no quorum confirms that this node leads")]
     NoQuorum,
-    /// The leader did not reply, or the command was not applied here in time.
+    /// The leader did not reply, or this node did not apply the log entries that the read needs in time.
     #[error("the read is not confirmed in time: {reason}")]
     Unconfirmed { reason: String },
     #[error("group is stopped")]

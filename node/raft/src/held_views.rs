@@ -1,9 +1,9 @@
 //! Snapshots of a group's state ("views") that this node pins for readers on nodes without a replica.
 //!
-//! Invariants: at most `VIEWS_HELD_MAX` states are pinned. Pinning a state releases those that were not used for
-//! `VIEW_AGE_MAX`. At the limit it also evicts the least recently used state, so that readers that never close their
-//! views can't block others. A pinned state keeps the store from dropping overwritten rows, which is why both limits
-//! are small.
+//! Invariants: at most `VIEWS_HELD_MAX` states are pinned. Whenever a new state is pinned, the states that were not
+//! used for `VIEW_AGE_MAX` are released. If the limit is still reached, the least recently used state is released too,
+//! so that readers that never close their views can't block others. A pinned state keeps the store from dropping
+//! overwritten rows, which is why both limits are small.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

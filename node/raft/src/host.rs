@@ -267,8 +267,8 @@ impl RaftHost {
     }
 
     /// Starts the replica of a group that other nodes have founded. The replica uses its stored state, or starts empty
-    /// and waits until the leader adds this node. It never bootstraps. `members` need not include this node. In that
-    /// case, the replica takes part in the group until the membership change removes it.
+    /// and waits until the leader adds this node. It never bootstraps. `members` need not include this node. If it does
+    /// not, the replica still takes part in the group until a membership change removes it.
     ///
     /// # Errors
     /// As `start_group`.

@@ -8,8 +8,8 @@
 //!   the purged position in the same batch.
 //! - Entries that are read back immediately to be applied come from memory (`recent`). The log's only writer updates
 //!   this cache right after each write.
-//! - The committed position is written with the next append. It need not be exact, because a restart continues from the
-//!   applied position, and a separate write would delay every proposal.
+//! - The committed position is written with the next append. A separate write would delay every proposal. The stored
+//!   value may therefore be out of date. This is safe, because a restart continues from the applied position.
 //! - Rows are removed one by one, so that reads do not have to process RocksDB range tombstones. Only a large removal,
 //!   as in a follower that got a snapshot, uses a range delete.
 

@@ -95,8 +95,8 @@ impl Network {
         self.to(node).takes_lead(deadline).await
     }
 
-    /// Requests that `node` keep the entries after `index`, in case it becomes the next leader. A failure is only
-    /// logged; the caller repeats the request.
+    /// Requests that `node` keep the log entries after `index`. A lagging member still needs them, and `node` must be
+    /// able to send them if it becomes the next leader. A failure is only logged; the caller repeats the request.
     pub async fn hold_log(&self, node: NodeId, index: u64, deadline: Duration) {
         let sent = self.to(node).exchange::<u64, ()>(MessageKind::HoldLog, &index, deadline).await;
         if sent.is_err() {
@@ -198,7 +198,8 @@ impl Connection {
         };
         let meta = Bytes::from(SnapshotHead::new(vote, &snapshot.meta).encode());
         let failed = |error| StreamingError::from(self.error(RPCTypes::InstallSnapshot, PART_DEADLINE, error));
-        // The first part is empty: the member responds with the last key that it has.
+        // The first part has no rows. The member responds with the last key that it received in an earlier attempt, and
+        // the transfer continues after that key.
         let (mut after, mut rows, mut size_target) = (Bytes::new(), Rows::default(), PART_SIZE_FIRST);
         loop {
             self.network.copies.sending(&checkpoint, self.target, &after);

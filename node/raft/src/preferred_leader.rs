@@ -1,6 +1,6 @@
-//! Chooses the leader of a group. The first voter, called `home` here, is preferred, so that leaders are spread over
-//! the nodes again after a restart. When this node stops or is no longer a voter, another voter takes over, so that
-//! writes need not wait for an election timeout.
+//! Chooses the leader of a group. The first voter of the group, called `home` here, is the preferred leader. Leadership
+//! returns to it, so that leaders are spread over the nodes again after a restart. When the current leader stops or is
+//! no longer a voter, it transfers leadership to another voter, so that writes need not wait for an election timeout.
 //!
 //! openraft performs the transfer: the leader stops accepting proposals and informs the voters, and the chosen voter
 //! starts an election at once. If that voter fails in between, an ordinary election follows. Membership changes are in
@@ -25,9 +25,9 @@ use crate::types::{Raft, TypeConfig};
 /// The preferred leader must keep up for this many consecutive checks, one per heartbeat, before it gets the
 /// leadership. The delay is needed because a node that has just restarted is still busy.
 const LOOKS: u32 = 20;
-/// The limit of the backoff. Each failed transfer costs the group an election. So if the home did not become the
-/// leader, or soon lost leadership again, the number of checks before the next attempt doubles, up to this limit. The
-/// number is reset once this many heartbeats have passed since the last attempt.
+/// The maximum number of checks before a transfer. Each failed transfer costs the group an election. So if the home did
+/// not become the leader, or soon lost leadership again, the number of checks before the next attempt doubles, up to
+/// this limit. It returns to `LOOKS` once `LOOKS_MAX` heartbeats have passed since the last attempt.
 const LOOKS_MAX: u32 = 1000;
 /// How many entries the successor may lag; openraft sends them before it transfers the lead.
 pub(crate) const BEHIND_MAX: u64 = 256;

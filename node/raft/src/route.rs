@@ -1,7 +1,7 @@
 //! Access to a group from any node of its datacenter: the leader, another replica, or a node without a replica.
 //!
 //! This module finds the leader, forwards requests to it, and provides reads that see everything acknowledged before
-//! them. It does not retry a request whose outcome is unknown. The owner of the request does that, under a request id
+//! them. It does not retry a request whose outcome is unknown. The caller does that, under a request id
 //! (retry-under-request-id).
 //!
 //! Invariants: every call has a deadline. A forwarded request is sent to at most one node. A read uses only a read

@@ -6,8 +6,8 @@
 //! takes a snapshot, which is cheap because it is only a view of the store.
 //!
 //! Invariants: if a member responds or is being sent a snapshot, the entries that it needs are kept until they reach
-//! `HELD_BYTES_MAX`. The leader requests that the other voters keep these entries too. The task does not wake while the
-//! group is idle.
+//! `HELD_BYTES_MAX`. The leader requests that the other voters keep these entries too, because one of them may become
+//! the next leader. The trim task does not wake while the group is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,11 @@
 //! Delays the response to a write until other datacenters have confirmed the write (remote-ack-needs-bytes).
 //!
-//! Invariants: A datacenter confirms a write only by reporting its own watermarks. Calls that arrive while the closed
-//! timestamp is being advanced share the next advance, so many waiting writes cause few advances. No call waits longer
-//! than `remote_ack_wait`, plus the grace period of its last request.
+//! Another datacenter can confirm a write only after this datacenter has advanced its closed timestamp to the write's
+//! stamp. The closed timestamp is a promise that no later mutation gets a stamp at or below it.
+//!
+//! Invariants: A datacenter confirms a write only by reporting its own watermarks. Writes that begin to wait while the
+//! closed timestamp is being advanced share the next advance, so many waiting writes cause few advances. No write waits
+//! longer than `remote_ack_wait`, plus the grace period of the last request to another datacenter.
 
 use std::collections::BTreeSet;
 

@@ -5,8 +5,8 @@
 //! batch, or only the winner, has nothing to record. So every member is queried, and the result lists the members that
 //! were unreachable.
 //!
-//! Invariants: The list is ordered by the loser's stamp, oldest first. If a loser has several records, the one with the
-//! greatest winner is shown, so that the result does not depend on which datacenter is queried.
+//! Invariants: The list is ordered by the loser's stamp, oldest first. If a loser has several records, the record whose
+//! winner has the greatest stamp is shown, so that the result does not depend on which datacenter is queried.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,9 +54,9 @@ impl Merged {
         }
     }
 
-    /// `recorded` lists the losers that `datacenter` has recorded. Removes the restore id from each write that
-    /// `datacenter` accepted but did not record as a loser. The datacenter overwrote such a write before it knew of the
-    /// conflict, so it will delete the write's bytes.
+    /// Removes the restore id from the losers that `datacenter` wrote but that can't be restored. These are the ones
+    /// missing from `recorded`, the datacenter's own list of losers. The datacenter overwrote such a write before it
+    /// knew of the conflict. It therefore treats the write as a normal overwritten one, and will delete its bytes.
     fn check_restore_ids(&mut self, datacenter: DatacenterId, recorded: &[Stamped]) {
         let recorded: BTreeSet<Stamp> = recorded.iter().map(|(loser, ..)| *loser).collect();
         for ((loser, ..), (_, conflict)) in &mut self.found {

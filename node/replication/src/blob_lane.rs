@@ -86,8 +86,8 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         };
         let is_relayed = via.id() != source.id();
         if std::mem::replace(&mut previous_via, via.id()) != via.id() {
-            // A different datacenter is queried now. The version and the token that the previous one sent are not valid
-            // there.
+            // A different datacenter is queried now. The previous one sent a version of the volume list, and a token (a
+            // hash) that identifies the sealed volumes. Neither is valid in another datacenter.
             (known_version, sealed) = (0, SealedVolumes::default());
             if !is_relayed {
                 source.set_mirror_relay(None);
@@ -197,8 +197,8 @@ async fn take_report(
 ) -> Result<(Vec<RemoteVolume>, bool), String> {
     let is_relayed = queried_node.is_none();
     let check = |info| check_volume(info, source.id(), is_relayed);
-    // A relay also lists mirrors for which it has had no report from the source since the relay started. Skip them
-    // here.
+    // A relay also lists its mirrors of volumes that the source has not reported since the relay's last start. Skip
+    // those volumes here.
     let listed = reply.volumes.iter().filter(|info| !is_relayed || !info.unreported);
     let mut volumes = listed.map(check).collect::<Result<Vec<_>, String>>()?;
     // Read the count of mirror moves before the assignments of the mirrors, so that the count never includes a move
@@ -235,10 +235,11 @@ async fn take_report(
         }
         if facts.watermark.begins_mirrors(&report) {
             // This node's W_data did not cover the new mirror, so W_data must be lowered and then advance again
-            // (closed-before-watermark). With several nodes, W_data restarts from zero. The reason is that the former
-            // holder deletes its file as soon as this node's W_data reaches the datacenter's committed watermark
-            // (`old-mirror-counts`). A single node restarts from the committed watermark, because it still has all data
-            // up to there.
+            // (closed-before-watermark). With several nodes, W_data restarts from zero. The node that held the mirror
+            // before deletes its file as soon as this node's W_data reaches the datacenter's committed watermark
+            // (`old-mirror-counts`). If W_data restarted from that watermark, the file would be deleted before this
+            // node had fetched the bytes. In a datacenter of one node, W_data restarts from the committed watermark,
+            // because that node still has all data up to that time.
             let mut committed = inner.control.watermarks().into_iter().filter(|_| inner.siblings.is_empty());
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
@@ -343,7 +344,8 @@ async fn share_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> Result<BT
 }
 
 /// Updates the watermark with this node's progress on a volume. Ranges that are damaged, or that the source has lost,
-/// are parked first. `had` is the length of the mirror before the request.
+/// are parked first: they are recorded as missing, so that they hold the watermark back. `had` is the length of the
+/// mirror before the request.
 fn take_mirror_state(inner: &Inner, facts: &mut SourceFacts, volume: &RemoteVolume, had: u64) {
     let Some(state) = inner.volumes.state(volume.id) else { return };
     if !state.mirror || state.header.generation != volume.generation {

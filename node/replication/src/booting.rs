@@ -1,10 +1,10 @@
 //! Before a booting node starts any group, it queries other nodes for their clocks (stamps-below-durable-bound), and
 //! for the last boot of this node that they remember (rollback-detected).
 //!
-//! A booting node with a wrong clock has no monotonic history to compare it with, and a node whose disk was restored to
-//! an earlier state can't detect that by itself. So a booting node queries other nodes, for a limited time. A node
-//! responds to these queries as soon as its port is open, even while it is still booting. Otherwise nodes that start at
-//! the same time would wait for each other.
+//! A booting node can't detect two faults by itself. The first is a wrong wall clock: the node has no earlier readings
+//! of the monotonic clock to compare it with. The second is a disk that was restored to an earlier state. So a booting
+//! node queries other nodes, for a limited time. A node responds to these queries as soon as its port is open, even
+//! while it is still booting. Otherwise nodes that start at the same time would wait for each other.
 //!
 //! Invariants: the wait is limited, and a datacenter whose peers are all unreachable still serves;
 //! `ClockGuard::check_peers` decides which clocks count, both at boot and while the node runs.
@@ -54,8 +54,9 @@ pub struct PeerReports {
     pub is_remembered_here: bool,
     /// The disk state of each sibling (another node of this datacenter) that has responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
-    /// For each sibling that has founded the datacenter again, the incarnation that it used. `map_versions` holds the
-    /// version of the cluster map that each sibling knows, or 0 if it has none.
+    /// For each sibling that has founded the datacenter again after the loss of all its disks, the new incarnation of
+    /// the datacenter's logs. `map_versions` holds the version of the cluster map that each sibling knows, or 0 if it
+    /// has none.
     pub foundings: BTreeMap<NodeId, Incarnation>,
     pub map_versions: BTreeMap<NodeId, u64>,
     /// The newest cluster map of this datacenter that any responding node has.

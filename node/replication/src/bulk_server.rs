@@ -7,13 +7,15 @@
 //!                                            bytes, at most N
 //! DELETE /v1/needle/FID                      deletes it on this node; 404 when it is not here
 //! GET /v1/volume/ID/GENERATION?offset=N&length=N[&wait_ms=N]   bytes of the volume's file below its committed length
-//!                                            (committed-bytes-only); at that length it waits for
-//!                                            more, and may return an empty body
+//!                                            (committed-bytes-only). If `offset` equals that length, the request waits
+//!                                            up to `wait_ms` for more bytes, and the body is empty if none arrive
 //! GET /v1/deletes/ID/GENERATION?skip=N       the deleted needles of the volume's file, after the first N
-//! GET /v1/delete-counts?known=N              how many deletes each volume of this datacenter has on this node: a token
-//!                                            (u64), then, unless it is N, volume and generation (u32 each) and count
-//!                                            (u64) of each, little-endian
-//! ANY /v1/s3/…                                a request of a client of another datacenter: `forward`
+//! GET /v1/delete-counts?known=N              the number of deletes in each volume of this datacenter on this node. The
+//!                                            body begins with a token (u64), which is a hash of the list. If the token
+//!                                            equals N, the caller already has the list, and nothing follows. Otherwise
+//!                                            one entry per volume follows: id (u32), generation (u32) and count (u64).
+//!                                            All numbers are little-endian
+//! ANY /v1/s3/…                                an S3 request that another datacenter has forwarded; see `forward`
 //! POST /v1/replica/…                         between the replicas of a datacenter's volumes: `node/volume-replicas`
 //! ```
 //!

@@ -1,5 +1,5 @@
-//! Names the catalog changes that a datacenter is missing, to explain why, for example, a bucket does not exist there
-//! yet.
+//! Names the catalog changes that another datacenter is missing. The names explain, for example, why a bucket does not
+//! exist there yet.
 //!
 //! The other datacenter's report gives its log positions. The changes after these positions are read from this node's
 //! copy of the logs. Invariant: only changes that this node has are named. The caller computes the number of missing

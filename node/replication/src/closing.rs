@@ -1,8 +1,9 @@
 //! Advances the closed timestamps of this datacenter. A closed timestamp T is a promise that nothing in this datacenter
 //! will be stamped at or below T any more (closed-before-watermark).
 //!
-//! Each node closes its own volumes, the control leader closes the registry, and `Meta` closes the partitions.
-//! `close_now` closes all of them at one timestamp, "now", which is above every write that any node has acknowledged.
+//! To close a volume or a partition at T means to make this promise for it. Each node closes its own volumes, the
+//! leader of the control group closes the registry of volumes, and `Meta` closes the partitions. `close_now` closes all
+//! of them at one timestamp, "now", which is above every write that any node has acknowledged.
 //!
 //! Invariants: "now" is above the stamp of every write that was acknowledged before the call. The volumes of an
 //! unreachable node are not closed, so that the data watermark (W_data) waits for that node.
@@ -86,8 +87,9 @@ pub(crate) async fn close_periodically(inner: Arc<Inner>) {
         // Also close when only other nodes have written. W_data is the minimum over all nodes, so an idle node would
         // appear as lag, and writers would be slowed.
         let others_moved = inner.siblings_moved.swap(false, Ordering::Relaxed);
-        // Keep closing while writers are delayed. The delay ends only with the destination's next report, and the
-        // destination reports only after it has received something new, such as a closed timestamp.
+        // Keep closing while writes are slowed down because a destination datacenter lags behind. This delay ends only
+        // with the destination's next report, and the destination reports only after it has received something new,
+        // such as a closed timestamp.
         let has_moved = bytes_now != bytes || others_moved || inner.write_delay().is_some();
         if !has_moved && closed_at.elapsed() < limits.close_interval_idle {
             continue;

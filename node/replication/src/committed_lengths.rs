@@ -1,10 +1,10 @@
 //! Finds the known committed lengths of this datacenter's volumes (seal-keeps-acknowledged). They come from the last
-//! report of the primary and from the lengths of the mirrors. They are checked before a volume is sealed at a replica's
-//! length.
+//! report of the primary and from the lengths of the mirrors. Before a volume is sealed at the length of a replica,
+//! that length is compared with them, so that the seal loses no committed bytes.
 //!
 //! Invariants: Every length was committed at some time, because mirrors accept only committed bytes
-//! (committed-bytes-only). `committed` ignores a datacenter that does not respond within `RESPONSE_WAIT`; the effect is
-//! the same as if its mirror lagged behind. `mirrored` fails in that case.
+//! (committed-bytes-only). If a datacenter does not respond within `RESPONSE_WAIT`, the method `mirrored` fails. The
+//! method `committed` ignores that datacenter, which has the same effect as a mirror that lags behind.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Lets an operator start a comparison of datacenters and list its results (`comparison_worker`).
 //!
-//! Each node compares the partitions and mirrors that are on its own disks, so that the comparison also finds a replica
-//! that differs from the other replicas in its datacenter.
+//! Each node compares the partitions and mirrors on its own disks with another datacenter. So every replica is checked,
+//! and a difference is found even if only one replica in a datacenter is wrong.
 //!
 //! Invariants: a difference is listed with its key, and with what was done about it; a node lists at most
 //! `DIFFERENCES_LISTED_MAX` differences.

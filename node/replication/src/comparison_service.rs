@@ -26,7 +26,8 @@ use crate::service::{ReplicationService, is_known};
 
 /// The maximum number of concurrent comparison reads, over all callers.
 const READS_MAX: usize = 2;
-/// The maximum number of offsets that divide a volume in one request.
+/// A request divides a volume into parts, which are compared separately. This is the maximum number of part boundaries
+/// (file offsets) in one request.
 const BOUNDS_MAX: usize = 64;
 /// The maximum number of rows that one call corrects.
 const CORRECTIONS_MAX: usize = 256;

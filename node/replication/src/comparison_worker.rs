@@ -32,10 +32,12 @@ use crate::sources::Source;
 
 /// The longest time between two checks for due work.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause after a read, as a multiple of the read's duration. A requested comparison pauses less.
+/// The pause after a read, as a multiple of the read's duration. A comparison that an operator has requested pauses
+/// less.
 const REST_FACTOR: u32 = 4;
 const REST_FACTOR_REQUESTED: u32 = 1;
-/// The share of the period in which a cycle is done. The remainder allows for interruptions.
+/// A cycle compares every partition and mirror once. It is spread over this percentage of `CompareConfig::period`. The
+/// rest of the period is a reserve for interruptions.
 const CYCLE_PERCENT: u64 = 90;
 /// Keys that were changed while they were compared are compared again after this delay, at most this many times.
 const REPEAT_AFTER: Duration = Duration::from_secs(3);

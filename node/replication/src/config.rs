@@ -1,4 +1,5 @@
-//! The driver's configuration: this node, the other datacenters and the addresses of their nodes, and its limits.
+//! The configuration of the driver, which runs replication on a node. It describes this node, the other datacenters
+//! with the addresses of their nodes, and the driver's limits.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ pub struct ReplicationConfig {
     /// The other nodes of this datacenter.
     pub siblings: Vec<PeerNode>,
     pub timings: LinkTimings,
-    /// Connects to the other datacenters, for both lanes.
+    /// Connects to the other datacenters. It is used for both lanes: the metadata lane carries the logs, and the blob
+    /// lane carries the bytes of volumes.
     pub dialer: Dialer,
     /// Closes the links to the other datacenters for a drill.
     pub gate: LinkGate,
@@ -82,7 +84,8 @@ pub struct ReplicationLimits {
     /// The maximum number of mirror range requests that wait at the source for bytes that are not written yet. Must be
     /// below `BULK_CONNECTIONS_MAX`.
     pub mirror_waits_max: usize,
-    /// The number of failed checks after which a range is parked.
+    /// How often the fetched bytes of a mirror range may fail verification before the range is parked. A parked range
+    /// is listed for the operator and is still retried.
     pub mirror_attempts_max: u32,
     /// How often the reports of the other datacenters are fetched. The last report is shown while a datacenter is
     /// unreachable.
@@ -90,14 +93,16 @@ pub struct ReplicationLimits {
     /// A lag of `lag_warn` or more is shown as a warning, and a lag of `lag_critical` or more as critical.
     pub lag_warn: Duration,
     pub lag_critical: Duration,
-    /// How long a request waits for what its session has seen in other datacenters (session-waits-for-token).
+    /// How long a request waits for the arrival of writes that its client has already seen in other datacenters
+    /// (session-waits-for-token).
     pub session_wait: Duration,
     /// How long a response waits for confirmation by other datacenters (remote-ack-needs-bytes).
     pub remote_ack_wait: Duration,
     /// Watermark reports are committed at most this often.
     pub report_interval: Duration,
-    /// A source closes its volumes and registry this often while bytes are written, and every `close_interval_idle`
-    /// otherwise.
+    /// How often a source advances the closed timestamp of its volumes and its volume registry while bytes are written.
+    /// A closed timestamp is a promise that nothing will be stamped at or below it any more. While no bytes are
+    /// written, `close_interval_idle` applies instead.
     pub close_interval: Duration,
     pub close_interval_idle: Duration,
 }

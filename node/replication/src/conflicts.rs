@@ -1,5 +1,6 @@
-//! Concurrent writes that lost, as recorded by this datacenter, for the operator to review. `all_conflicts` combines
-//! the records of all datacenters.
+//! Lists the conflicts that this datacenter has recorded, for the operator to review. A conflict is a pair of
+//! concurrent writes. The newer write wins, and the older one is called the loser. `all_conflicts` combines the records
+//! of all datacenters.
 //!
 //! Invariants: The conflicts of all partitions are ordered by the loser's stamp, oldest first. A page never has more
 //! conflicts than were requested.

@@ -1,11 +1,11 @@
 //! The source's side of a full copy. The source takes a view of a partition, which is a snapshot of its state. Another
 //! datacenter then reads that view in parts.
 //!
-//! Invariants: A view contains every write that was acknowledged here before the view was taken. So it is never older
-//! than the caller's `count_as_empty` request (silent-member-counts-zero). A partition that is still being copied
-//! itself is not used as a source. At most `VIEWS_MAX` views are kept, and each is dropped after `VIEW_IDLE_MAX`
-//! without a read, because while a view exists, the store can't remove the overwritten rows of any raft group from
-//! disk.
+//! Invariants: A view contains every write that was acknowledged here before the view was taken. A new or rebuilt
+//! datacenter sends `count_as_empty` before it requests a view, so the view is never older than that `count_as_empty`
+//! request (silent-member-counts-zero). A partition that is still being copied itself is not used as a source. At most
+//! `VIEWS_MAX` views are kept, and each is dropped after `VIEW_IDLE_MAX` without a read, because while a view exists,
+//! the store can't remove the overwritten rows of any raft group from disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! Manages the datacenters' rows in the catalog. Adds datacenters, and reports which datacenters have received the last
 //! change of a row.
 //!
-//! The catalog's rows are authoritative. A datacenter without a row is a member if it was configured when the cluster
-//! was created. It is joining if it was added later and has not copied the catalog yet.
+//! The catalog's rows are authoritative. A datacenter can be without a row for two reasons. If it was configured when
+//! the cluster was created, it counts as a member. If it was added later, it does not have its own row until it has
+//! copied the catalog, and it treats itself as joining until then.
 //!
 //! Invariant: an id is issued once (ids-issued-once): `meridian dc add` does not use a new id until every datacenter
 //! has the same version of the row that assigns it.
@@ -141,8 +142,8 @@ impl Replication {
         self.inner.state_of(self.inner.own())
     }
 
-    /// Whether all partitions here have committed the start of the full copy. From then on, none of them serves
-    /// requests while it is incomplete.
+    /// Whether all partitions on this node have committed the start of a full copy from the other datacenters. From
+    /// then on, a partition serves no requests until its copy is complete.
     pub fn is_copy_decided(&self) -> bool {
         let mut here = self.inner.meta.partitions().filter(|partition| self.inner.meta.is_here(*partition));
         here.all(|partition| self.inner.copy_row(partition).is_some())

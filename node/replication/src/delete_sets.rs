@@ -6,8 +6,8 @@
 //! restart a node fetches all deletes again, which is harmless, because applying a delete twice changes nothing. So a
 //! copy has every delete soon after a network partition ends, however long it lasted.
 //!
-//! Invariants: only the volume's own datacenter is queried; a volume whose deletes could not be fetched is requested
-//! again; nothing is fetched while nothing has changed.
+//! Invariants: the deletes of a volume are requested only from the datacenter that owns it; a failed fetch is retried;
+//! nothing is fetched while nothing has changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,8 +33,9 @@ const COUNTS_SIZE_MAX: usize = 64 << 20;
 const COUNT_SIZE: usize = 16;
 const TOKEN_SIZE: usize = 8;
 
-/// Encodes a token that identifies the list, followed by the number of deletes of each volume on this node. If the
-/// token equals `known`, encodes only the token.
+/// Encodes the number of deletes of each volume on this node, except for mirrors. The list is preceded by a token,
+/// which is a hash of the list. `known` is the token of the list that the requesting node already has. If the two
+/// tokens are equal, the list is unchanged and only the token is encoded.
 pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64) -> Bytes {
     let own = || counts.iter().filter(|counted| !counted.mirror);
     let token = own().fold(1u64, |token, counted| {

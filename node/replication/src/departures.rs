@@ -1,9 +1,10 @@
 //! Each node's view of the datacenters that are leaving the cluster or were lost.
 //!
-//! The catalog lists these datacenters. Nothing more is accepted directly from a lost datacenter, but its data is still
-//! fetched from other survivors. The mirrors of a forgotten datacenter stay, and survivors complete them from each
-//! other. A datacenter that leaves, or that learns that the others have given it up (declared it lost), accepts no
-//! writes.
+//! The catalog lists these datacenters. The remaining datacenters are called survivors. Nothing more is accepted
+//! directly from a lost datacenter, but its data is still fetched from other survivors. A lost datacenter becomes
+//! forgotten when the survivors have agreed on how much of its data they have. They keep the mirrors of its volumes,
+//! and fetch missing bytes from each other. A datacenter that leaves, or that learns that the others have given it up
+//! (declared it lost), accepts no writes.
 //!
 //! This module does not change the state of a datacenter. `forgetting` and `leaving` do that, at an operator's request.
 //! Invariant: a datacenter counts as given up only after every batch already received from it has been applied or
@@ -50,7 +51,8 @@ pub(crate) struct Departures {
     /// The volumes of forgotten datacenters that a single-node datacenter has to mirror. With several nodes, the
     /// control group tracks them.
     given: Mutex<BTreeSet<VolumeId>>,
-    /// For each lost datacenter, the length of each volume that survives in a mirror, as the survivors last agreed.
+    /// The surviving length of each volume of each lost datacenter, which is the length of its longest mirror. The
+    /// lengths are recorded when the reports of the survivors agree.
     lengths: Mutex<BTreeMap<DatacenterId, Arc<BTreeMap<VolumeId, u64>>>>,
     /// This datacenter leaves the cluster, and accepts no writes.
     is_leaving: AtomicBool,

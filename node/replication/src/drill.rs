@@ -74,7 +74,8 @@ pub struct DrillPosition {
     pub datacenter: String,
     /// The last applied entry of each partition, the catalog included.
     pub applied: Vec<DrillPlace>,
-    /// The last entry of each partition whose bytes are here too, according to W_data. Never later than `applied`.
+    /// For each partition, the last entry whose object bytes have arrived too, according to the data watermark
+    /// (W_data). Never later than `applied`.
     pub whole: Vec<DrillPlace>,
     /// The length of each mirrored volume, in bytes.
     pub volumes: Vec<(u32, u64)>,

@@ -1,5 +1,8 @@
-//! The driver: starts both lanes for each source, closes this datacenter's volumes and registry, commits watermark
-//! reports, and serves the gateways (status, wait, remote bytes, write freezes).
+//! The driver runs replication on this node. A source is another datacenter that this one pulls from. For each source,
+//! the driver starts two lanes: one pulls the logs, and the other pulls the bytes of volumes. The driver also advances
+//! the closed timestamps of this datacenter's volumes and volume registry (see `closing`), and commits watermark
+//! reports. For the gateways, it reports the status, waits for replication, reads bytes from other datacenters, and
+//! requests write freezes.
 //!
 //! Invariants: The metadata watermark (W_meta) is read from committed cursors, and the data watermark (W_data) from
 //! durable mirrors, so both survive a restart. Every wait for a peer has a time limit.
@@ -99,8 +102,8 @@ pub(crate) struct Inner {
     pub session: RequestId,
     /// Set when a peer remembers a later boot of this node than its disk records.
     pub went_back: watch::Sender<Option<RememberedBoot>>,
-    /// The last closed timestamp that was set on behalf of a write waiting for remote acknowledgement. The lock is held
-    /// while the timestamp is advanced.
+    /// A write that waits for remote acknowledgement advances this datacenter's closed timestamp. This is the last
+    /// timestamp that such a write has set. The lock is held while the timestamp is advanced.
     pub closed_for_acks: tokio::sync::Mutex<Timestamp>,
     pub forwards: Forwards,
     /// Which of this datacenter's writes the other datacenters have, according to their reports.
@@ -261,9 +264,10 @@ impl Replication {
         self.inner.write_delay()
     }
 
-    /// Waits until a peer reports to the running node that the node's disk was restored from an older copy. Returns the
-    /// boot that the peer remembers. Never returns if no peer reports this. After such a report no stamp is issued, and
-    /// the next start has to renew volumes and logs (rollback-detected).
+    /// Waits until a peer remembers a later boot of this node than the node's disk records. This means that the disk
+    /// was restored from an older copy. Returns the boot that the peer remembers. Never returns if no peer reports such
+    /// a boot. After such a report no stamp is issued, and the next start has to renew volumes and logs
+    /// (rollback-detected).
     pub async fn disk_went_back(&self) -> RememberedBoot {
         let mut change = self.inner.went_back.subscribe();
         match change.wait_for(Option::is_some).await.map(|change| *change) {
@@ -381,8 +385,9 @@ impl Inner {
         self.pressure.lock().report(self.monotonic_ms(), destination, age_ms);
     }
 
-    /// Returns the value that this datacenter reports to a source as its lag. This is W_data, or zero if replication is
-    /// blocked rather than slow, for example by a parked range or a held stream.
+    /// Returns the raw timestamp that this datacenter reports to a source, from which the source computes the
+    /// replication lag. This is W_data, or zero if replication is blocked rather than slow, for example by a parked
+    /// range or a held stream.
     pub fn own_lag(&self, source: &Source) -> u64 {
         if self.state_of(self.own()) != DatacenterState::Member {
             return 0; // a full copy of old data must not delay writers

@@ -1,5 +1,5 @@
-//! Errors of the driver as a whole. The failure of a single replication call is not returned as an error. It is
-//! recorded in the state of its link.
+//! Errors of the replication driver, which runs all replication of a node. The failure of a single replication call is
+//! not returned as an error. It is recorded in the state of the link to the datacenter that was called.
 
 use meridian_types::DatacenterId;
 

@@ -1,5 +1,6 @@
-//! Computes what would be lost with a datacenter: its acknowledged writes that no other datacenter has completely, and
-//! its bytes that are not stored elsewhere.
+//! Computes what would be lost if a datacenter were destroyed. The result has two figures: the number of its
+//! acknowledged writes that no other datacenter has received completely, and the number of its bytes that are not
+//! stored elsewhere.
 //!
 //! Both figures are computed from status reports alone. The datacenter's own report says what it has acknowledged, and
 //! each destination's report says what has arrived there completely (status-from-destination). This module does no I/O.
@@ -37,8 +38,8 @@ pub(crate) fn exposed(id: DatacenterId, own: &StatusReply, others: &BTreeMap<Dat
 fn holding(reply: &StatusReply) -> HoldingReport {
     let bytes = |to: &DatacenterBytes| Some((id_of(to.datacenter)?, to.bytes));
     let mirrored_to: BTreeMap<DatacenterId, u64> = reply.mirrored_to.iter().filter_map(bytes).collect();
-    // An older release does not report the total size of its volumes. The total is at least what any one datacenter has
-    // to mirror.
+    // An older release does not report the total size of its volumes. The largest amount that another datacenter has to
+    // mirror is a lower bound for that total, so it is used instead.
     let volume_bytes = reply.volume_bytes.max(mirrored_to.values().copied().max().unwrap_or(0));
     let copies = |source: &SourceStatus| {
         let (applied, durable) = (sequences(&source.applied), sequences(&source.durable));

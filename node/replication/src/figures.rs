@@ -1,6 +1,6 @@
 //! Provides the figures of the status screen to `/metrics`. They come from this node alone, and no peer is queried. The
-//! sum over a datacenter's nodes is the datacenter's value. A scrape usually reuses the report that the module `stable`
-//! made last.
+//! sum over a datacenter's nodes is the datacenter's value. The module `stable` periodically builds a status report to
+//! compute the stable times. A scrape usually reuses the last of these reports.
 
 use meridian_types::{DatacenterId, Timestamp};
 use meridian_wire::replication::LinkState;

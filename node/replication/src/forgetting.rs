@@ -6,8 +6,9 @@
 //! writes before anything is changed. Each step may be repeated, at any node of any survivor. The state is in the
 //! catalog: *lost* from the first step on, *forgotten* after the last.
 //!
-//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`); the stable times keep
-//! including the lost datacenter until every survivor has applied all fall-backs (`forgotten-leaves-last`).
+//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`); the lost datacenter still
+//! counts in the stable times, and so keeps them from advancing, until every survivor has applied all fall-backs
+//! (`forgotten-leaves-last`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +50,7 @@ const FROZEN_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of fall-backs that are proposed concurrently.
 const FALL_BACKS_AT_ONCE: usize = 64;
 
-/// Names a datacenter, and where to continue. Field names are part of the API.
+/// The request for one step of removing or forgetting the datacenter `name`. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DepartureRequest {
@@ -60,8 +61,8 @@ pub struct DepartureRequest {
     /// Only reports what would happen.
     #[serde(default)]
     pub dry_run: bool,
-    /// All lost datacenters, including `name`. These datacenters do not have to confirm that `name` is unreachable.
-    /// Empty if `name` is leaving.
+    /// All datacenters that are declared lost together, including `name`. Every member that is not in this list must
+    /// confirm that `name` is unreachable. The list is empty for a planned removal (`dc remove`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_lost: Vec<String>,
 }
@@ -507,8 +508,8 @@ impl Replication {
         };
         if request.after.is_none() {
             self.await_others(&request.name, row.id).await?;
-            // Complete the renames before the search, so that no key falls back to a version whose bytes belong to
-            // another version.
+            // After an unfinished rename, the old and the new name refer to the same bytes. Complete the renames before
+            // the search, so that no key falls back to a version whose bytes now belong to another name.
             if !request.dry_run {
                 self.complete_renames_of(&request.name, row.id).await?;
             }

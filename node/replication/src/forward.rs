@@ -1,7 +1,7 @@
 //! Forwards S3 requests that another datacenter has to serve, over the bulk port's mutual TLS. There are three cases. A
 //! multipart upload stays in the datacenter where it began (upload-has-one-datacenter). Writes go to a bucket's home
-//! (home-takes-all-writes). A session's read goes to a datacenter that has the session's writes
-//! (session-waits-for-token).
+//! (home-takes-all-writes). A read that must see a session's earlier writes is forwarded if they have not arrived here.
+//! It goes to a datacenter that has them (session-waits-for-token).
 //!
 //! The request is sent unchanged, including signature and `Host`, to `/v1/s3/…`. The client's address and TLS version
 //! are in headers that only this port trusts. The datacenter that serves the request makes all decisions itself, and
@@ -39,8 +39,9 @@ use crate::sources::Link;
 const FORWARDS_MAX: usize = 1024;
 /// The longest time without progress on the request, or on the response's body.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How long the response may take to begin once the whole request was sent, in addition to any wait for other
-/// datacenters. `WORK_WAIT` applies to requests that copy or assemble bytes, and `RESPONSE_WAIT` to all others.
+/// How long the response may take to begin once the whole request was sent, not counting the time that the serving
+/// datacenter may wait for replication (`session_wait`, `remote_ack_wait`). `WORK_WAIT` applies to requests that copy
+/// or assemble bytes, and `RESPONSE_WAIT` to all others.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 const WORK_WAIT: Duration = Duration::from_secs(600);
 /// The header that names the source of a copy.

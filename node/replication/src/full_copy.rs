@@ -53,8 +53,8 @@ const PART_SIZE_MIN: usize = 64 << 10;
 const PART_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX;
 /// Deadline of a call that reads a part.
 const PART_DEADLINE: Duration = Duration::from_secs(30);
-/// Deadline of `count_as_empty`, which makes a member assume that this datacenter has no data. The member has to
-/// contact all of its nodes.
+/// Deadline of `count_as_empty`, which makes another datacenter (a member) assume that this datacenter has no data. The
+/// deadline includes the time that the member needs to inform all of its nodes.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How far a datacenter has copied the state of the others. Field names are part of the API.
@@ -385,7 +385,7 @@ struct Copying {
     partition: PartitionId,
     reason: CopyReason,
     began: Timestamp,
-    /// The node that holds the view which is being read.
+    /// The node of the source datacenter that holds the snapshot (view) from which the parts are read.
     holder: Option<NodeId>,
     part_size: usize,
 }
@@ -566,7 +566,8 @@ impl Copying {
         Ok(true)
     }
 
-    /// Recovers this datacenter's own log from a member, which may have later entries than the copied rows reflect.
+    /// Recovers the end of this datacenter's own log from a member. This member may have received more of that log than
+    /// the member from which the rows were copied.
     async fn take_back(&self, member: DatacenterId) -> Result<CopyEvent, String> {
         let source = self.source(member)?;
         loop {

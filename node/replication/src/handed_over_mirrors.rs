@@ -1,7 +1,8 @@
 //! Moves the mirrors of lost and forgotten datacenters between the nodes of this datacenter.
 //!
-//! A node that takes over a mirror fetches it from its source. If the source is lost, the former holder may be the only
-//! node with all of the mirror's bytes. They are then copied from that node.
+//! A node that takes over a mirror normally fetches it from the datacenter that wrote the volume. If that datacenter is
+//! lost, the node that held the mirror before (the former holder) may be the only one with all of the mirror's bytes.
+//! They are then copied from that node.
 //!
 //! Invariants: until the copy is complete, the former holder's file is kept and counts as this datacenter's mirror
 //! (`old-mirror-counts`); at most one mirror is copied to a node at a time.

@@ -2,9 +2,10 @@
 //! still needs them.
 //!
 //! When that datacenter returns, it makes a full copy of the partitions (`full_copy`). The tombstones that it is
-//! missing are kept until it has them (trim-the-released). A log is never cut past a member that responds, even if that
-//! member is slow. A full copy would leave it even further behind. Also, a member that is copying a partition needs the
-//! log entries that follow the copied rows. Without them, it would have to repeat the copy again and again.
+//! missing are kept until it has them (trim-the-released). A cut never removes entries that a responding member
+//! (another datacenter) still needs, even if that member is slow. The member would have to make a full copy, which
+//! would leave it even further behind. Also, a member that is copying a partition needs the log entries that follow the
+//! copied rows. Without them, it would have to repeat the copy again and again.
 //!
 //! Invariant: a log is cut only while a member does not respond, and only up to what all responding members have
 //! applied; each partition may keep an equal share of `log.retain_bytes`.

@@ -11,8 +11,9 @@
 //! `Hello` call from time to time.
 //!
 //! Invariants: a stream is in at most one pull, and its batches are proposed in the order in which they arrived. Each
-//! call has a deadline. New calls, at most one for each node of the source, start only while fewer than `PULLS_MAX` are
-//! in flight. Nothing is pulled from a source before it has responded to a hello (rollback-detected).
+//! call has a deadline. New calls start only while fewer than `PULLS_MAX` are in flight. Several calls may then start
+//! together, at most one for each node of the source. Nothing is pulled from a source before it has responded to a
+//! hello (rollback-detected).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -428,8 +429,8 @@ impl MetadataLane {
                 via.not_served(PartitionId(batch.partition as u16));
                 return Event::PullFailed { reason: detail() };
             }
-            // A relay's refusal only fails this pull, and does not hold the stream. Only the source itself can
-            // determine that its log does not match the entries applied here.
+            // A relay's refusal only fails this pull, and does not put the stream into the state `Held`. Only the
+            // source itself can determine that its log does not match the entries applied here.
             Ok(refusal) if self.is_relay(via) => {
                 if refusal != Refusal::AheadOfSource {
                     self.source.choice.lock().relay_failed(self.inner.monotonic_ms(), via.id());

@@ -33,7 +33,8 @@ const RANGE_DEADLINE: Duration = Duration::from_secs(300);
 const WAIT: Duration = Duration::from_secs(4);
 /// The maximum size of the response to a waiting request. Any further bytes are fetched as an ordinary range.
 const WAIT_BYTES: usize = 256 << 10;
-/// After this many empty responses the fetch ends. A later volume list starts it again.
+/// After this many empty responses the fetch ends. `blob_lane` starts it again when the source's list of volumes shows
+/// new bytes.
 const EMPTY_RESPONSES_MAX: u32 = 3;
 
 /// The target length of each mirror of a source; a running fetch sees it grow.
@@ -149,7 +150,7 @@ impl MirrorFetch {
         let mut has_deletes = have > VOLUME_HEADER_SIZE;
         loop {
             if waiting.is_none() {
-                waiting = source.waits.try_acquire().ok(); // kept while the volume is followed
+                waiting = source.waits.try_acquire().ok(); // the permit is kept until this fetch ends
             }
             let may_wait = waiting.is_some() && quiet_replies < EMPTY_RESPONSES_MAX;
             let next = self.targets.next(self.volume, have, may_wait);
@@ -229,8 +230,9 @@ impl MirrorFetch {
         let mut length = self.source.range_size.lock().bytes().min(self.source.rate.range_bytes_max());
         loop {
             let known = usize::try_from(target - have).unwrap_or(usize::MAX).min(length);
-            // Request more than is known to exist: bytes appended since then need no further round trip.
-            // Let a relay wait, because it may still be receiving the bytes itself.
+            // Request more than is known to exist: bytes appended since then need no further round trip. A relay is a
+            // datacenter that serves the source's bytes from its own mirror. It may still be receiving them, so allow
+            // it to wait for them before it responds.
             let wait = if self.source.mirror_relay().is_some() { WAIT } else { Duration::ZERO };
             let (received, reached) = self.take(have, known.max(WAIT_BYTES.min(length)), wait).await?;
             if reached > have {

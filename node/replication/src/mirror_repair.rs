@@ -1,8 +1,8 @@
 //! Repairs the damaged ranges of a mirror: the bytes come from the volume's own datacenter, or from a mirror in another
 //! datacenter.
 //!
-//! Invariants: only verified needles are written; a range that no copy can provide stays parked, which means that it is
-//! listed and holds back the data watermark (closed-before-watermark).
+//! Invariants: only verified needles (stored chunks) are written. A range that no copy can provide stays parked. A
+//! parked range is listed for the operator, and keeps the data watermark from advancing (closed-before-watermark).
 
 use std::ops::Range;
 use std::sync::Arc;

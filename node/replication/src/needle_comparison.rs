@@ -1,9 +1,9 @@
 //! Compares the live needles of a mirror with those of its source, and repairs the mirror.
 //!
-//! The comparison covers the needles that end within the length that both sides have committed. Each side computes a
-//! count and a checksum of these needles. A part of the volume that differs is subdivided until each part has few
-//! enough needles to list. Then the deletes of the source are fetched again. If needles are still missing from the
-//! mirror, its index is rebuilt from its data.
+//! The two sides may have committed different lengths of the volume. The comparison covers only the needles that lie
+//! completely within the shorter length. Each side computes a count and a checksum of these needles. A part of the
+//! volume that differs is subdivided until each part has few enough needles to list. Then the deletes of the source are
+//! fetched again. If needles are still missing from the mirror, its index is rebuilt from its data.
 //!
 //! Invariants: only the volume's own datacenter decides what is deleted, so a remaining difference is only reported,
 //! and no data is changed because of it; the bytes themselves are verified by `verify_worker`.

@@ -1,5 +1,5 @@
-//! Deletes a needle in the datacenter that owns its volume, on behalf of a client of this datacenter. The other copies
-//! of the volume fetch the delete later (`delete_sets`).
+//! Deletes a needle in the datacenter that owns its volume, on behalf of a client of this datacenter. The mirrors of
+//! the volume in other datacenters fetch the delete later (`delete_sets`).
 //!
 //! Invariant: a delete succeeds only if every node of the owning datacenter has responded, because any of them may hold
 //! a replica.

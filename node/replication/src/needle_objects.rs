@@ -1,7 +1,7 @@
 //! Finds the objects that needles belong to, so that reports can show object keys instead of offsets.
 //!
-//! Invariant: only the partitions on this node are searched; the cache also records the needles for which no object was
-//! found.
+//! Invariant: only the partitions on this node are searched. The results are cached. The cache also records the needles
+//! for which no object was found, so that the search is not repeated for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::ReplicationError;
 use crate::driver::Replication;
 
-/// The copy speed that estimates assume, in bytes per second. Two concurrent copies reach it on common disks and
-/// networks.
+/// The copy speed that estimates assume, in bytes per second. On common disks and networks, this speed is reached when
+/// two volumes are copied at the same time.
 const COPY_SPEED_ASSUMED: u64 = 100 << 20;
 
 /// A node of a datacenter and its addresses. Field names are part of the API.

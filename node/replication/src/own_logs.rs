@@ -1,6 +1,7 @@
 //! Queries the data that other datacenters have from this one. That data consists of this datacenter's logs, which
-//! every member keeps as received, and the mirrors of its volumes. A datacenter that restarts from its last node uses
-//! this to recover the data that the node is missing (`explicit-restart`).
+//! every member keeps as received, and the mirrors of its volumes. A datacenter that has permanently lost its raft
+//! majority can be restarted from its last remaining node. That node uses these queries to recover the data that it is
+//! missing (`explicit-restart`).
 //!
 //! This module works without a running node. Invariant: every call has a deadline, and each node of a datacenter is
 //! queried once.
@@ -72,8 +73,9 @@ impl OwnLogs {
     }
 
     /// Fetches from `datacenter` the log entries that follow `heads`. If there are many, only the first ones are
-    /// returned. A log is omitted from the result if the datacenter has no further entries of it. All `heads` must have
-    /// the same origin: either this datacenter or the queried one.
+    /// returned. A log is omitted from the result if the datacenter has no further entries of it. `heads` holds the
+    /// local end of one log per partition. All these logs must have been written by the same datacenter: either this
+    /// one or the queried one.
     ///
     /// # Errors
     /// The reason why at least one log could not be queried at any node of the datacenter.

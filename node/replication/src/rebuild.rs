@@ -1,9 +1,10 @@
 //! Rebuilds a datacenter that has lost all of its disks and was started again with empty ones ("founded again"). The
 //! data comes from the other datacenters.
 //!
-//! `full_copy` copies the rows and the end of the log. This module registers the volumes again, from the mirrors of all
-//! other datacenters, and reports what is missing until everything is restored. The nodes then fetch the bytes of their
-//! volumes from the mirrors, as for any replica that is missing (`control`).
+//! `full_copy` restores the metadata: the rows and the last entries of the log. This module registers the datacenter's
+//! volumes again. It finds them by listing the mirrors that all other datacenters hold. It also reports what is missing
+//! until everything is restored. The nodes then fetch the bytes of their volumes from the mirrors, as for any replica
+//! that is missing (`control`).
 //!
 //! Invariants: no volume is created or listed before every member has listed its mirrors (ids-issued-once,
 //! `one-adopter`); the rebuild ends only when this datacenter has recovered all of its rows and bytes that any other
@@ -34,8 +35,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The progress of a rebuild. Field names are part of the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildProgress {
-    /// When the datacenter was founded again, in milliseconds since the Unix epoch. It is 0 if the datacenter has lost
-    /// a disk and has not reported since, so that it is unknown whether a rebuild is needed.
+    /// When the datacenter was founded again, in milliseconds since the Unix epoch. The value is 0 if the datacenter
+    /// has lost a disk and has sent no report since then. In that case it is not yet known whether a rebuild is needed.
     pub since_ms: u64,
     /// The datacenter has registered its volumes again. Until then, the amount of missing data is unknown.
     pub volumes_known: bool,

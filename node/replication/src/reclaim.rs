@@ -54,8 +54,8 @@ const ROWS_COUNTED_MAX: usize = 20_000;
 const LOG_ENTRIES_KEPT: u64 = 1024;
 /// The maximum number of trim commands for one log in one round.
 const TRIMS_IN_ROUND_MAX: usize = 16;
-/// The maximum number of `count_usage` commands for one partition in one round. Each command adds some rows to the
-/// usage of their buckets.
+/// The maximum number of `count_usage` commands for one partition in one round. Each command counts some of the rows
+/// that an earlier release has written, and adds them to the usage of their buckets.
 const COUNTS_IN_ROUND_MAX: usize = 64;
 /// A partition is compacted, to free the space of removed rows, when this many log entries were trimmed. If fewer were
 /// trimmed, it is compacted after `COMPACT_INTERVAL`.
@@ -283,8 +283,9 @@ impl Worker {
             let (led, stable_data) = (self.led(), self.inner.stable.lock().times().data);
             reads.retain(|partition, _| led.contains(partition));
             let unread = led.into_iter().filter_map(|partition| {
-                // Also limit the time to the closed timestamp, because no future entry supersedes a row at or below it.
-                // In a cluster of one datacenter, stable-data alone does not guarantee that.
+                // Use the smaller of stable-data and the partition's closed timestamp. Every future entry has a greater
+                // stamp than that, so it cannot supersede a row at or before that time. In a cluster of one datacenter,
+                // stable-data alone does not guarantee that.
                 let closed = queries::state(&self.inner.meta.local_view(partition).ok()?).ok()?.closed;
                 let reads = reads.entry(partition).or_default();
                 Some((partition, reads.advance(self.inner.monotonic_ms(), stable_data.min(closed))))
@@ -354,9 +355,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether all renames are complete that this datacenter made before it lost log entries, in an earlier
-    /// incarnation. Until then, two object keys may share the same bytes, so no bytes may be deleted
-    /// (`one-owner-after-a-move`).
+    /// Whether the renames of this datacenter's earlier incarnations are all complete. These are the renames that it
+    /// made before it lost log entries. While such a rename is incomplete, two object keys may share the same bytes, so
+    /// no bytes may be deleted (`one-owner-after-a-move`).
     async fn has_completed_renames(&self, partition: PartitionId) -> Result<bool, String> {
         let state = queries::state(&self.inner.meta.local_view(partition).map_err(in_words)?).map_err(in_words)?;
         if state.incarnation == Incarnation(0) || self.has_completed_renames.load(Ordering::Relaxed) {

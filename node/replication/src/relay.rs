@@ -1,9 +1,9 @@
 //! Relays: while a datacenter can't be reached, its log and the bytes of its volumes come from another member that has
 //! them (`any-member-relays`).
 //!
-//! `replicator::RelayChoice` selects the relay, and both lanes follow that choice. This module covers both sides. On
-//! the relay, it lists another datacenter's volumes. On the destination, it records which of the relay's nodes has each
-//! mirror.
+//! `replicator::RelayChoice` selects the relay, and both replication lanes (for the log and for the bytes of volumes)
+//! use that relay. This module covers both ends of a relayed link. On the relay, it lists another datacenter's volumes.
+//! On the destination, it records which of the relay's nodes has each mirror.
 //!
 //! Invariants: a relay passes on only what the origin (the datacenter that owns the volumes) has reported, so that the
 //! data watermark (W_data) at the destination is correct; a relay sends only bytes that its own mirror has verified.
@@ -80,9 +80,10 @@ pub(crate) struct KnownVolumes {
 
 impl KnownVolumes {
     /// Stores a list from the source itself or from a relay. Lists from older releases do not say where a volume is to
-    /// be stored, and can't be relayed. A list that contains a volume of unknown state does not advance
-    /// `registry_closed`. Otherwise this node would relay a list that claims to be complete without that volume, and
-    /// the data watermark at the destinations would be too high (closed-before-watermark).
+    /// be stored, and can't be relayed. `registry_closed` is the timestamp up to which the stored list is complete. It
+    /// does not advance if the new list contains a volume of unknown state, because such a volume is not stored. If it
+    /// did advance, this node would relay a list that claims to be complete but omits that volume, and the data
+    /// watermark at the destinations would be too high (closed-before-watermark).
     pub fn take(&mut self, reply: &VolumesReply) {
         let (repeatable, other): (Vec<_>, Vec<_>) =
             reply.volumes.iter().filter(|info| !info.unreported).partition(|info| !info.stored_in.is_empty());

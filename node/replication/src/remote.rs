@@ -40,8 +40,9 @@ const FETCH_DEADLINE: Duration = Duration::from_secs(20);
 /// How long to wait for one holder before the next one is queried as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
-/// How long a read waits for the blob lane before it requests the bytes itself. The wait is usually enough, because the
-/// source sends the bytes before the row that refers to them.
+/// How long a read waits for missing bytes to arrive in the local mirror before it requests them itself. They arrive on
+/// the blob lane, the replication channel for volume bytes. The wait is usually enough, because the source datacenter
+/// sends the bytes before the row that refers to them.
 const MIRROR_HEAD_START: Duration = Duration::from_millis(10);
 
 #[async_trait]
@@ -294,8 +295,9 @@ impl Holder {
 
 impl Replication {
     /// The nodes to query for a needle, in order. First come the nodes of this datacenter that hold the volume, then
-    /// the owner's primary, then the other remote nodes. Datacenters and nodes that do not respond come last, so that
-    /// they do not delay the read. Querying a node without the volume is cheap, because it responds at once.
+    /// the volume's primary in the datacenter that owns the volume, then the other remote nodes. Datacenters and nodes
+    /// that do not respond come last, so that they do not delay the read. Querying a node without the volume is cheap,
+    /// because it responds at once.
     fn holders(&self, fid: Fid) -> VecDeque<Holder> {
         let inner = &self.inner;
         let volume = inner.control.volume(fid.volume);

@@ -1,6 +1,7 @@
-//! Completes half-replicated renames, where this datacenter has the new name but not the removal of the old one. This
-//! happens when the datacenter that made them has lost the end of a log (`meridian_index`, `old_names`). Also undoes a
-//! forgotten datacenter's rename if only the removal of the old name has arrived.
+//! Completes half-replicated renames, where this datacenter has the new name but not the removal of the old one. The
+//! two changes are in the logs of different partitions, so this happens when the renaming datacenter has lost the end
+//! of one log (see `old_names` in `meridian_index`). Also undoes a forgotten datacenter's rename if only the removal of
+//! the old name has arrived.
 //!
 //! Every datacenter checks every rename. The check runs on the leader of the partition that has the new name. Usually
 //! the old name is removed already, and only the row that records the rename is dropped.
@@ -79,8 +80,8 @@ impl Inner {
         for partition in partitions() {
             let view = self.meta.read(partition).await.map_err(in_words)?;
             known_through = known_through.min(queries::cursor(&view, lost).map_err(in_words)?.applied_through);
-            // Process the renames of all datacenters. A key must not fall back to a version that another lost
-            // datacenter has renamed.
+            // Process the renames of all datacenters. If the bytes of a key's newest version were lost, the key later
+            // falls back to an older version. That must not be a version that another lost datacenter has renamed.
             for origin in self.origins(&view)? {
                 let mut after = Timestamp::ZERO;
                 loop {
@@ -97,9 +98,10 @@ impl Inner {
                 }
             }
         }
-        // Restore each old name whose new name never arrived. Only removals after `known_through` can be affected.
-        // These are not settled yet, so the rows of their renames have not been dropped. If the new name had arrived,
-        // the old name would therefore be in `renamed`.
+        // Restore each old name whose new name never arrived. Every partition has the lost datacenter's log up to
+        // `known_through`, so only later removals can be affected. These removals are newer than the settled time, so
+        // the rows of their renames have not been dropped yet. The loop above has therefore added an old name to
+        // `renamed` if its new name has arrived.
         for partition in partitions() {
             let mut after = known_through;
             loop {

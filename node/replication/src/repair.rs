@@ -1,6 +1,7 @@
 //! The operator's view and control of repair: copies in progress, missing data, and the estimated time.
 //!
-//! Invariants: lengths are reported by the nodes that make the copies; an estimate is given only once bytes have moved.
+//! Invariants: the progress of a copy is the length that its target node reports; the remaining time is estimated only
+//! after some bytes have been copied.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +27,8 @@ pub struct RepairListing {
     /// Nodes that leave, and what is still on them.
     #[serde(default)]
     pub leaving: Vec<RemovedNode>,
-    /// The number of mirrors of other datacenters' sealed volumes that are complete. `mirrors_fetched` counts the
-    /// mirrors that are being fetched again.
+    /// The number of complete mirrors in this datacenter. Only mirrors of sealed volumes are counted. `mirrors_fetched`
+    /// counts those that are incomplete and are being fetched again.
     pub mirrors_whole: u64,
     pub mirrors_fetched: u64,
     /// Deleted data that still occupies the disks of this datacenter, mirrors included.

@@ -417,8 +417,9 @@ fn source_status(inner: &Inner, source: &Source, committed: &[WatermarkReport]) 
     }
 }
 
-/// The last applied sequence of an origin's log that is stamped at or below a watermark. Stamps increase with sequences
-/// (stamps-only-rise), so it is found by binary search. Entries that are no longer kept are below the watermark.
+/// Among the applied entries of an origin's log, finds the last one that is stamped at or below `watermark`, and
+/// returns its sequence number. Stamps increase with sequence numbers (stamps-only-rise), so a binary search finds the
+/// entry. Entries that are no longer kept are below the watermark.
 pub(crate) fn whole_through(
     view: &dyn KvRead,
     applied: &LogPosition,

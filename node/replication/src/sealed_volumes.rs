@@ -1,12 +1,14 @@
 //! Tracks the sealed volumes of a source datacenter. The source lists them only when they have changed, because there
-//! may be very many, and a long poll returns several times a second.
+//! may be very many, and the long poll for the source's volumes returns several times a second. Each reply contains a
+//! *token*, a hash of the source's sealed volumes. This node sends the token back in its next request. If the token is
+//! still current, the source omits the sealed volumes from its reply.
 //!
 //! This module also tracks which of this node's mirrors of these volumes are still incomplete. When a mirror becomes
 //! complete, that fact is committed in the control group. A complete mirror is not moved to another node when this node
 //! stops responding.
 //!
 //! Invariant: the source omits a volume from its list only after this node has processed that volume; every
-//! `LIST_INTERVAL` all volumes are listed, even if the source's token (a hash of its sealed volumes) is unchanged.
+//! `LIST_INTERVAL` all volumes are listed, even if the token is unchanged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -134,14 +134,15 @@ fn own_volume(inner: &Inner, record: &meridian_control::VolumeRecord) -> (Option
     }
     let Some(sibling) = inner.siblings.get(record.primary) else { return (None, true) };
     let state = sibling.volume(record.id).filter(|state| !state.mirror);
-    // Always report `unsettled: false` for another node's volume. The caller uses the flag to detect lost bytes, and
-    // does so only when the primary itself responds.
+    // `unsettled` means that more bytes may be committed than are reported. The caller then skips its check for bytes
+    // that the source has lost. It runs that check only when the primary itself responds, so the flag can always be
+    // false for another node's volume.
     let report = state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: false });
     (report, !sibling.is_known())
 }
 
-/// A token that identifies the sealed volumes and their registry records. It is the same on every node of the
-/// datacenter.
+/// A hash (token) of the registry records of the sealed volumes. It is the same on every node of the datacenter. If a
+/// request contains the current token, the response omits the sealed volumes.
 fn sealed_token(records: &[meridian_control::VolumeRecord]) -> u64 {
     token(records.iter().filter_map(|record| {
         let length = record.sealed_length?;

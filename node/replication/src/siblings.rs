@@ -1,11 +1,12 @@
 //! The other nodes of this datacenter, called *siblings*. This node requests bytes and the state of their volumes from
 //! them.
 //!
-//! Each node follows all others in a long poll, so that any of them can report every volume to another datacenter. The
-//! last report of a silent node is kept, because a report can be outdated but never wrong.
+//! Each node receives reports on the volumes of all its siblings by long polling. So any node can report every volume
+//! of this datacenter to another datacenter. If a sibling stops responding, its last report is kept, because a report
+//! can be outdated but never wrong.
 //!
 //! Invariants: the state of a volume comes from its primary; a node is queried only for what is on its own disks; the
-//! node that holds a volume is read from the control group and never guessed.
+//! location of a volume is looked up in the control group and never guessed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! The other datacenters as this node sees them: links to their nodes, and the state of each as a source.
+//! The other datacenters as this node sees them. Each is a source, from which this node pulls logs and volumes. This
+//! module keeps the links to the nodes of each source, and the state of the replication from that source.
 //!
-//! A link's state is derived from each call, so that no stale "offline" remains after a peer has recovered. Nothing
-//! here is durable: cursors are stored in the partitions, mirrors in the volumes, and reports in the control group.
+//! Every call updates the state of its link, so a peer that has recovered is no longer shown as offline. Nothing here
+//! is durable: cursors are stored in the partitions, mirrors in the volumes, and reports in the control group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -74,7 +75,7 @@ pub struct Source {
     pub range_size: Mutex<RangeSize>,
     /// Limits the number of mirror requests that wait at the source for bytes that are not written yet.
     pub waits: Semaphore,
-    /// Incremented when `facts` may have moved a watermark.
+    /// Incremented when a change of `facts` may have moved a watermark.
     moved: watch::Sender<u64>,
     /// Ends the pauses of mirrors in back-off.
     retry: Notify,
@@ -134,12 +135,13 @@ pub struct SourceFacts {
     /// Volumes whose next range could not be fetched, with the reason; listed and retried
     /// (ask-replicas-before-parking).
     pub parked: BTreeMap<VolumeId, String>,
-    /// The offset from which a fetch has parked a mirror. It is kept here because the next fetch may run in another
-    /// task.
+    /// For each mirror, the start of the range that was parked because its fetch failed. The offset is kept here
+    /// because the next fetch may run in another task.
     pub parked_from: BTreeMap<VolumeId, u64>,
     /// The damaged ranges of mirrors here, which are parked.
     pub damaged: BTreeMap<VolumeId, Vec<Range<u64>>>,
-    /// `Control::mirror_moves` at the last report that `watermark` processed.
+    /// How many times mirrors of the source had been moved to this node (`Control::mirror_moves`) when `watermark` last
+    /// processed a complete list of the source's volumes.
     pub mirror_moves: u64,
     /// The primary of each volume at the source.
     pub primaries: BTreeMap<VolumeId, NodeId>,
@@ -150,8 +152,9 @@ pub struct SourceFacts {
 }
 
 impl SourceFacts {
-    /// Records that a mirror is durable through `have`, and unparks what its fetch had parked. Ranges parked for
-    /// another reason stay parked: damage before `have`, or a source that went back in time (closed-before-watermark).
+    /// Records that a mirror is durable up to the offset `have`, and unparks the range that was parked because its
+    /// fetch failed. A range stays parked if it is damaged and lies before `have`, or if the source has lost bytes that
+    /// it had committed (closed-before-watermark).
     pub fn fetched(&mut self, volume: VolumeId, generation: FileGeneration, have: u64) {
         self.watermark.have(volume, generation, have);
         self.nothing_fails(volume, generation);
@@ -197,7 +200,8 @@ impl SourceFacts {
 /// changes the offset at once, and earlier readings do not hide it.
 ///
 /// The transit time of a response makes the source's clock appear to be behind, never ahead. So the greatest reading of
-/// the last minute is the most accurate. On a slow link, smaller readings would hide lag.
+/// the last minute is the most accurate. With a smaller reading from a slow link, the replication lag would appear
+/// smaller than it is.
 #[derive(Debug, Default)]
 pub struct ClockOffset {
     /// The time of each reading, and how far the source's wall clock was ahead of our monotonic one, in milliseconds.

@@ -1,11 +1,11 @@
 //! Computes the stable times, up to which every datacenter has every write. The node requests each other member's
-//! committed report, combines the reports (`StableView`), and commits the result in the partitions that it leads. The
-//! commit allows a partition to remove its tombstones, and the data that rows keep to detect concurrent writes
-//! (reclaim-after-all-members, concurrency-without-clocks).
+//! committed report, combines the reports (`StableView`), and commits the result in the partitions that it leads. After
+//! this commit, a partition can remove its old tombstones. It can also remove the data that its rows keep for the
+//! detection of concurrent writes (reclaim-after-all-members, concurrency-without-clocks).
 //!
 //! The result is durable only in the partitions; the reports are requested again after a start. Invariants: an
 //! unreachable member counts with its last report, which is a lower bound; one that never reported counts as zero
-//! (silent-member-counts-zero); a partition in which nothing is due costs no commit.
+//! (silent-member-counts-zero); the times are committed in a partition only if they allow it to remove something.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -88,8 +88,9 @@ async fn follow_members(inner: &Inner) {
     });
     let replies = join_all(requests).await;
     let own = member_report(inner.own(), &recent_report(inner, u64::from(REPORT_AGE_MS_MAX)));
-    // Read the list of datacenters after the reports. A datacenter that joins after this read gets everything that the
-    // reports cover in its full copy. So nothing is released that it has not received (silent-member-counts-zero).
+    // Read the list of datacenters after the reports. A datacenter that joins after this read starts with a full copy,
+    // which contains every write that the reports cover. So nothing is removed that the new datacenter still needs
+    // (silent-member-counts-zero).
     let known = match inner.meta.read(PartitionId::CATALOG).await.map(|view| queries::datacenters(&view)) {
         Ok(Ok(rows)) => rows,
         Ok(Err(error)) => return tracing::error!(%error, "the datacenters can't be read; nothing is released"),
@@ -109,8 +110,8 @@ async fn follow_members(inner: &Inner) {
     let (members, forgotten): (Vec<_>, Vec<_>) = known.iter().partition(|row| row.state.takes_part());
     let mut stable = inner.stable.lock();
     stable.round(members.iter().map(|row| row.id), reports);
-    // Remove the forgotten datacenters in every round. An earlier round may have added one again while its links were
-    // being removed.
+    // Remove the forgotten datacenters in every round. An earlier round may have added such a datacenter to the view
+    // again while the links to it were being removed.
     let others = forgotten.iter().filter(|row| row.id != inner.own());
     others.for_each(|row| stable.remove_member(row.id));
 }

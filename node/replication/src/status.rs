@@ -96,8 +96,8 @@ pub struct DatacenterStatus {
     /// its catalog has applied, from all datacenters.
     pub catalog_sequence: u64,
     pub catalog_position: u64,
-    /// The newest changes that its catalog is missing, such as `bucket photos`, as far as the responding datacenter has
-    /// them.
+    /// The newest changes that are missing from this datacenter's catalog, such as `bucket photos`. Only changes that
+    /// the responding datacenter has received can be listed.
     #[serde(default)]
     pub catalog_lacks: Vec<String>,
     /// Concurrent writes that lost there: all that are recorded, and those of the last day.

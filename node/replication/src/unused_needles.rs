@@ -63,8 +63,8 @@ struct Search {
     searched: BTreeMap<VolumeId, Searched>,
     /// For each volume that may have unused needles, the offset up to which it must be searched.
     unsearched: BTreeMap<VolumeId, u64>,
-    /// The volumes that, in the last round, had writes with an unknown outcome. They are noted once more in the next
-    /// round, because such a write may have appended its bytes in between.
+    /// The volumes that, in the last round, had writes with an unknown outcome. The next round records their length in
+    /// `unsearched` again, because such a write may have appended its bytes between the two rounds.
     noted_before: Vec<VolumeId>,
     /// When the last scan of the rows began. The next scan is delayed until the needles written before this time are
     /// below the horizon.
@@ -192,10 +192,11 @@ impl Search {
             (greatest, closed) = (greatest.max(of_partition), closed.min(closed_at));
             (horizon, used) = (horizon.min(of_partition), found);
         }
-        // Abort if any horizon is later than the closed timestamp of the oldest view, because the scan may then have
-        // missed needles that are in use. An object that was renamed during the scan may be missing from the view of
-        // its new partition. Its old partition keeps a mark with its needles, but only until the horizon passes the
-        // rename (one-owner-after-a-move).
+        // The views are taken at different times, so an object that was renamed during the scan may be missing from the
+        // view of its new partition. Its old partition keeps a `MovedRow` that lists its needles, but only until the
+        // horizon passes the rename (one-owner-after-a-move). Such a rename is later than the closed timestamp of the
+        // oldest view. If any horizon is also later than that timestamp, the scan may have missed needles that are in
+        // use, so abort.
         if greatest > closed {
             return Err("the rows were read for longer than a write may take".to_owned());
         }

@@ -83,7 +83,8 @@ pub struct DamageListing {
     pub mirror: bool,
     pub offset: u64,
     pub length: u64,
-    /// The beginning of the fid of the needle there, as in `769,01a3`; None if it is unknown.
+    /// The needle at this offset, written as its fid without the cookie, such as `769,01a3`. `None` if the needle is
+    /// unknown.
     pub needle: Option<String>,
     /// The object that it belongs to, if it was found.
     pub bucket: Option<String>,
@@ -139,7 +140,8 @@ pub(crate) struct Shared {
 }
 
 impl VerificationState {
-    /// Requests a verification. An earlier request that has not finished satisfies the new request too.
+    /// Requests a verification. If an earlier request with the same `volume` has not finished, no second verification
+    /// is started.
     pub fn start(&self, volume: Option<u32>) {
         let mut shared = self.shared.lock();
         shared.runs.retain(|(_, run)| run.volume != volume || !run.ended);

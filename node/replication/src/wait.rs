@@ -3,9 +3,10 @@
 //!
 //! An *origin* is a datacenter whose writes are awaited. Each origin determines its own "now". It takes a new timestamp
 //! and closes its partitions, its volumes and its volume registry at that timestamp, which means that every later write
-//! gets a greater one. The timestamp therefore covers every write that the origin has acknowledged so far. A wait for a
-//! session's token skips this step, because the token already contains a timestamp for each origin. An origin always
-//! has its own writes. The wait fails if an origin or a destination does not respond for `SILENCE_MAX`. Use `from` to
+//! gets a greater one. The timestamp therefore covers every write that the origin has acknowledged so far. The caller
+//! can also pass the causal token of a client session instead of "now". Nothing is closed then, because the token
+//! already contains a timestamp for each origin. If a datacenter is both an origin and a destination, it does not wait
+//! for its own writes. The wait fails if an origin or a destination does not respond for `SILENCE_MAX`. Use `from` to
 //! exclude an unreachable origin.
 
 use std::collections::BTreeMap;

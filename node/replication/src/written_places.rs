@@ -2,9 +2,10 @@
 //! too. The client can then read its own write here (read-your-write-anywhere).
 //!
 //! Invariants: A write counts as applied once this node's replica of its partition has applied it. If this node has no
-//! replica of the partition, the leader's replica is checked instead. Later reads in this datacenter then see the write
-//! (promise 2 in docs/rules.md). The wait ends early if `session_wait` has passed or if the partition's replication
-//! stream has stopped. In both cases the write still succeeds, and its causal token lets later requests wait for it.
+//! replica of the partition, the leader's replica is checked instead. Operations inside a datacenter are linearizable
+//! (promise 2 in docs/rules.md), so later reads on any of its nodes then see the write. The wait ends early if
+//! `session_wait` has passed or if the partition's replication stream has stopped. In both cases the write still
+//! succeeds, and its causal token lets later requests wait for it.
 
 use std::time::Duration;
 

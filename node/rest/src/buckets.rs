@@ -5,8 +5,10 @@
 //! GET PUT   /admin/v1/buckets/{bucket}        {"replication": "110"} or null for the cluster's default
 //! PUT       /admin/v1/buckets/{bucket}/home   {"home": "dc-b"}, or "none": every datacenter accepts writes
 //! PUT       /admin/v1/buckets/{bucket}/quota  {"bytes": 1073741824, "objects": null}; null: no limit
-//! PUT       /admin/v1/buckets/{bucket}/max-loss   {"max_loss_ms": 30000, "when_unreachable": "refuse"}; null: none
+//! PUT       /admin/v1/buckets/{bucket}/max-loss   {"max_loss_ms": 30000, "when_unreachable": "refuse"}
 //! ```
+//!
+//! `max-loss` sets the bucket's loss budget (`LossBudgetInfo`). A request with `"max_loss_ms": null` removes it.
 
 use axum::Router;
 use axum::body::Bytes;
@@ -45,7 +47,7 @@ pub struct BucketInfo {
     pub usage: Option<UsageInfo>,
     #[serde(default)]
     pub quota: QuotaInfo,
-    /// The bucket's loss budget. If it is `None`, no budget makes writes wait for other datacenters.
+    /// The bucket's loss budget. `None` if the bucket has none; its writes are then never delayed to limit the loss.
     #[serde(default)]
     pub max_loss: Option<LossBudgetInfo>,
 }

@@ -3,8 +3,11 @@
 //! ```text
 //! POST /admin/v1/drill/links       {"for_ms": 15000}: closes the links to other datacenters; 0 opens them
 //! GET  /admin/v1/drill/position?of=dc-a    how far this datacenter has received the writes of dc-a (or its own)
-//! POST /admin/v1/drill/writes      {"after": [[0, 0, 17]], "through": T}: lists this datacenter's writes in that range
+//! POST /admin/v1/drill/writes      {"after": [[0, 0, 17]], "through": T}: lists this datacenter's writes
 //! ```
+//!
+//! `after` holds log positions, each as `[partition, incarnation, sequence]`. A write is listed if it follows the
+//! position of its partition and is stamped at or below the timestamp `through`.
 
 use axum::body::Bytes;
 use axum::extract::{Query, State};

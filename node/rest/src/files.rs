@@ -9,6 +9,10 @@
 //! DELETE           /buckets/B/PATH                 ?recursive=true; ?tagging
 //! ```
 //!
+//! A write sends the content as the raw body, or as the first file of a form. `?op=append` appends the content to the
+//! file. `?mv.from=` and `?cp.from=` name a path to move or copy from. With `?tagging`, a request reads, sets or
+//! deletes the file's tags instead of its content.
+//!
 //! The path below `/buckets/B/` is the object key. A directory is a common prefix that ends with a slash. A directory
 //! exists as long as some object key begins with its prefix. A PUT of a directory creates a marker object: an empty
 //! object with the prefix as its key. Every request must be signed (service `meridian`) by an access key with the admin

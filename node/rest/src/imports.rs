@@ -3,7 +3,8 @@
 //! ```text
 //! GET  /admin/v1/imports           all imports with their buckets
 //! POST /admin/v1/imports           starts an import into existing buckets; the body has the source's secret key
-//! POST /admin/v1/imports/{import}    {"paused": true}, {"cut_over": true}, {"verify": true} …
+//! POST /admin/v1/imports/{import}  changes an import; the body is a ChangeRequest, such as {"paused": true},
+//!                                  {"cut_over": true} or {"verify": true}
 //! ```
 //!
 //! Invariant: no response contains a secret key.

@@ -13,8 +13,10 @@
 //! POST /admin/v1/replication/restore   restores a write that lost a conflict               signed
 //! GET  /admin/v1/replication/parked    mirrors that are stalled                            signed
 //! GET  /admin/v1/replication/comparison  what differs between datacenters; POST compares now  signed
-//! GET  /admin/v1/replication/backlog   writes that have not arrived in ?to=                signed
-//! GET  /admin/v1/replication/explain   each datacenter's version of ?bucket=&key=          signed
+//! GET  /admin/v1/replication/backlog?to=DC
+//!                                      writes that datacenter DC has not received yet      signed
+//! GET  /admin/v1/replication/explain?bucket=B&key=K
+//!                                      each datacenter's version of object K in bucket B   signed
 //! POST /admin/v1/replication/wait      waits until other datacenters have caught up        signed
 //! GET  /admin/v1/events                what webhooks have not received yet              signed
 //! .../admin/v1/users, /groups, /buckets  what `meridian user`, `group` and `bucket` do     signed

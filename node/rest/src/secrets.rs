@@ -87,8 +87,9 @@ pub enum SecretsStep {
     /// given.
     Install { authorities_pem: String, certificates: Vec<NewCertificate> },
     /// Removes the oldest version of the cluster key, if nothing in any datacenter is sealed under it. Repeat the step
-    /// until the report names the removed version or the data that is still sealed under it. If `end_sessions` is true,
-    /// the step does not wait until the temporary credentials that were issued under the version expire.
+    /// until the report shows one of two results: the version was removed, or some data is still sealed under it. If
+    /// `end_sessions` is true, the step does not wait until the temporary credentials that were issued under the
+    /// version expire.
     Retire { end_sessions: bool },
 }
 

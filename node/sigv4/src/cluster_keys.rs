@@ -24,8 +24,8 @@ pub struct KeyVersion {
     pub version: u32,
     pub key: ClusterKey,
     /// When this version was replaced by a later one, in milliseconds since the Unix epoch. `None` if this version is
-    /// in use, or has not been used yet. Tokens have a limited lifetime. Once that lifetime has passed since the
-    /// replacement, all tokens of this version are refused.
+    /// in use, or has not been used yet. Session tokens and blob tokens are made under a key version and have a maximum
+    /// lifetime. When that much time has passed since the replacement, all tokens made under this version are refused.
     pub replaced_unix_ms: Option<u64>,
 }
 

@@ -36,7 +36,8 @@ impl SecretKey {
         &self.0
     }
 
-    /// A key that can be derived only with the secret. It seals secrets in responses to an administrator.
+    /// Derives an encryption key from this secret. Other secrets in a response to an administrator are sealed
+    /// (encrypted) with that key, so that only a holder of this secret can read them.
     pub fn sealer(&self) -> ClusterKey {
         let digest = digest::digest(&digest::SHA256, self.0.as_bytes());
         ClusterKey::new(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))

@@ -2,7 +2,8 @@
 //! header, and both gateways verify them. Presigned URLs, signed chunks, browser forms and Version 2 are specific to
 //! S3, and are only verified.
 //!
-//! The crate also has the versions of the cluster's key, which seal secrets and session tokens.
+//! The crate also manages the cluster key and its versions. This key seals (encrypts and authenticates) secrets and
+//! session tokens.
 //!
 //! It does not read a clock, look up secrets or read bodies: the caller passes the time, the secret and the payload's
 //! hash.

@@ -7,9 +7,10 @@
 //! ```
 //!
 //! The first form is for the key that the cluster was created with, the second one for later versions (`ClusterKeys`).
-//! The key of a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the additional authenticated data is
-//! the header (the bytes before the nonce) followed by the context. So a text can be opened only with the purpose and
-//! context that it was sealed for. The caller provides random nonces.
+//! Each text is sealed for a purpose (`Purpose`) and a context, which is a string such as the access key that the text
+//! belongs to. The encryption key for a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the
+//! additional authenticated data is the header (the bytes before the nonce) followed by the context. So a text can be
+//! opened only with the purpose and context that it was sealed for. The caller provides random nonces.
 //!
 //! Invariants: nothing of a sealed text is returned unless all of it is authentic; keys are never shown by `Debug`.
 

@@ -47,7 +47,8 @@ pub fn sign(
 
 /// Like `sign`, but takes any `PayloadClaim`, such as `Unsigned`, instead of the hash of the body.
 ///
-/// # Errors The same as for `sign`. `PayloadClaim::Body` also causes `NotText`, because it contains no value to sign.
+/// # Errors
+/// The same as for `sign`. `PayloadClaim::Body` also causes `NotText`, because it contains no value to sign.
 pub fn sign_claim(
     parts: &mut Parts,
     payload: &PayloadClaim,

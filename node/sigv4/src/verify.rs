@@ -237,7 +237,8 @@ impl Verifier {
 
     /// Verifies a presigned URL, parsed from these `parts`, at the server's time `now_unix_ms`.
     ///
-    /// # Errors `Expired` if the URL has expired. The other errors are the same as for `verify`.
+    /// # Errors
+    /// `Expired` if the URL has expired. The other errors are the same as for `verify`.
     pub fn verify_url(
         &self,
         parts: &Parts,

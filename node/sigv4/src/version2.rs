@@ -128,7 +128,8 @@ impl ClaimV2 {
     /// Verifies the claim, parsed from these `parts`, at the server's time `now_unix_ms`. `host_bucket` is the bucket
     /// name, if the request has it in the host name instead of the path.
     ///
-    /// # Errors `Expired` or `Skewed` if the time check fails. `Mismatch` for a wrong secret, and for any change of the
+    /// # Errors
+    /// `Expired` or `Skewed` if the time check fails. `Mismatch` for a wrong secret, and for any change of the
     /// request after it was signed.
     pub fn verify(
         &self,

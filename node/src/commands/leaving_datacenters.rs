@@ -153,7 +153,8 @@ async fn wait_until_equal(client: &AdminClient, name: &str, others: &[String]) -
     }
 }
 
-/// Searches for lost writes while the removal can still be cancelled. Once the datacenter is given up, it can't return.
+/// Searches for lost writes while the removal can still be cancelled. The next step declares the datacenter lost, and
+/// after that step it can't return to the cluster.
 async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()> {
     let until = Instant::now() + MISSING_MAX;
     loop {

@@ -22,7 +22,8 @@ use crate::output::{remark, say, say_json};
 const LEAVING_POLL: Duration = Duration::from_secs(1);
 /// How often the progress is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the cluster may take to commit its map after a lost node was given up.
+/// How long `replace` retries adding the new node after it has removed a lost node. The datacenter may need this time
+/// to commit its first cluster map (the list of its nodes and of the members of its raft groups).
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The lowest feature level at which a datacenter has a cluster map.
@@ -98,8 +99,8 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
         return report(connection, &Addition { name, datacenter, id: None, config: None, bytes, replaces });
     }
     check_free(&directory, &name)?;
-    // Without a cluster map, remove a lost node first. While it counts as a member, it blocks every change that all
-    // nodes must agree to.
+    // If the datacenter has no cluster map yet, remove a lost node before adding the new one. As long as the lost node
+    // is a member, it blocks every change that all nodes must agree to.
     let status: Value = client.get("/admin/v1/status").await?;
     let has_map = status["feature_level"].as_u64() >= Some(MAP_LEVEL);
     let removed = if is_lost && !has_map { Some(remove(false).await?) } else { None };

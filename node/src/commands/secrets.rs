@@ -391,8 +391,9 @@ impl CaDirectory {
         first_certificate(&self.read("ca.pem")?)
     }
 
-    /// Makes new nodes, and clients that use the ready file, trust these CAs from now on. Clients also keep the old
-    /// CAs, because those have signed the certificates of the client ports.
+    /// Writes the CA certificates `trusted` to `ca.pem`, so that new nodes trust them. Also adds the first of them to
+    /// the ready file, so that clients trust it. The ready file keeps its old CAs, because they have signed the
+    /// certificates of the client ports.
     fn trust(&self, trusted: &str) -> Result<()> {
         write_atomically(&self.path.join("ca.pem"), trusted.as_bytes())?;
         let ready_file = self.path.with_file_name("ready.json");

@@ -95,7 +95,8 @@ pub fn say_damage(listing: &VerificationListing) -> Result<()> {
     say(rows).map(drop)
 }
 
-/// The progress of the background verification. The age and the limit are those of the node that lags most.
+/// Describes the progress of the background verification. The text includes how long ago the least recently verified
+/// data was read, and the limit for that time. Both values come from the node that lags most.
 pub fn progress(listing: &VerificationListing) -> Option<String> {
     let latest = listing.nodes.iter().max_by_key(|node| node.oldest_seconds)?;
     let sum = |field: fn(&NodeVerification) -> u64| listing.nodes.iter().map(field).sum::<u64>();

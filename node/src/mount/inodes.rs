@@ -23,7 +23,7 @@ struct Node {
     entries_ns: Option<i128>,
     /// When this mount last renamed the file, in nanoseconds since 1970.
     renamed_ns: Option<i128>,
-    /// The group of new entries, if it is a directory with the setgid bit.
+    /// For a directory with the setgid bit: the group id that new entries in it inherit.
     group: Option<u32>,
 }
 
@@ -94,8 +94,8 @@ impl Inodes {
     }
 
     /// Whether the kernel may open a file that has `size` bytes. If the kernel has cached another size, the open is
-    /// refused, so that the kernel looks the file up again. The next attempt is always accepted. Otherwise a
-    /// continuously growing file could never be opened.
+    /// refused, so that the kernel looks the file up again. The attempt after a refusal is always accepted, even if the
+    /// sizes differ again. Without this exception, a continuously growing file could never be opened.
     pub fn accepts_size(&mut self, number: u64, size: u64) -> bool {
         let Some(node) = self.nodes.get_mut(&number) else { return true };
         node.is_refused = node.size != size && !node.is_refused;

@@ -2,8 +2,9 @@
 //! translates the kernel's requests into these operations.
 //!
 //! All handles of a file share one `FileContent`, so that they see each other's writes. A file is committed when a
-//! handle is closed, and read again from the store when it is opened. A process that opens a file after another mount
-//! of the datacenter has closed it sees that mount's writes (close-to-open consistency).
+//! handle is closed, and is read again from the store when it is opened. This gives close-to-open consistency between
+//! the mounts of a datacenter: once one mount has closed a file, a process that opens the file in another mount sees
+//! the writes.
 //!
 //! Invariants: a file that is deleted while it is open is moved to a reserved key (below `DELETED_PREFIX`) until its
 //! last handle is closed. If `flush` or `fsync` returns `Ok`, all earlier writes are durable.
@@ -166,14 +167,15 @@ impl Mounted {
         attributes
     }
 
-    /// Records that an entry of a directory was created, removed or renamed. Only this mount knows the new time of the
-    /// directory, because storing it would cost a request each time.
+    /// Records that an entry of a directory was created, removed or renamed. The new modification time of the directory
+    /// is kept only in the memory of this mount, because storing it would cost a request for each change.
     fn note_entries(&self, directory: u64) {
         let now_ns = self.tree.client().now_ns();
         self.inodes.lock().note_entries(directory, Some(now_ns));
     }
 
-    /// # Errors `LongName` if the name exceeds `NAME_LENGTH_MAX`. An existing object with a longer name can be used,
+    /// # Errors
+    /// `LongName` if the name exceeds `NAME_LENGTH_MAX`. An existing object with a longer name can be used,
     /// but the mount does not create one.
     fn check_new(name: &str) -> Result<(), FileError> {
         if name.len() > NAME_LENGTH_MAX { Err(FileError::LongName) } else { Ok(()) }
@@ -229,7 +231,7 @@ impl Mounted {
                 self.tree.set_attributes(&path, &found.attributes).await?;
                 let mut inodes = self.inodes.lock();
                 inodes.note_change(number);
-                // Drop the directory time that only this mount knows, so that the time just stored applies.
+                // Drop the modification time that `note_entries` keeps in memory, so that the stored time applies.
                 inodes.note_entries(number, None);
             }
             return Ok(self.node(number, found.attributes, found.size));
@@ -282,7 +284,8 @@ impl Mounted {
 
     /// Opens a file and returns a handle.
     ///
-    /// # Errors `Changed` if another mount has written the file, so that the size in the kernel's cache is outdated.
+    /// # Errors
+    /// `Changed` if another mount has written the file, so that the size in the kernel's cache is outdated.
     /// The kernel then looks the file up and opens it again. With the outdated size, the kernel would truncate reads
     /// and append at the wrong offset.
     pub async fn open(&self, number: u64) -> Result<u64, FileError> {

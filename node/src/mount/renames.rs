@@ -39,8 +39,8 @@ impl Renames {
         let mut paths = self.paths.subscribe();
         loop {
             let guard = self.opening.read().await;
-            // Read the list before the path. A rename first updates the file's path, and then removes its paths from
-            // the list. If we read the path first, an outdated path could pass the check.
+            // Read the list of renamed paths before the file's own path. A rename first updates the file's path, and
+            // then removes its paths from the list. If we read the path first, an outdated path could pass the check.
             let renamed = paths.borrow_and_update().clone();
             let path = path()?;
             if !renamed.iter().any(|renamed| is_within(&path, renamed)) {

@@ -5,9 +5,10 @@
 //! for the node. The renewed identity overrides the certificate that was in `node.tls` at the time of the renewal. If
 //! the operator later puts another certificate into `node.tls`, the node uses that certificate instead.
 //!
-//! Invariants: a certificate is used only if it names this node, and if the node trusts its CA both before and after
-//! the change. So a wrong certificate can't lock the node out. Once a CA that has signed a certificate of this node is
-//! removed, it is never trusted again, even if an old request is replayed.
+//! Invariants: a new certificate is installed only if it names this node, and if the node trusts the certificate's CA
+//! both before and after the installation. So a wrong certificate can't lock the node out. The node remembers which CAs
+//! have signed its certificates. Once such a CA is removed from the trusted CAs, it is never trusted again, even if an
+//! old installation request that lists it is replayed.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -86,7 +87,8 @@ pub struct NodeCertificate {
 impl NodeCertificate {
     /// Reads the identity of the node that is called `server_name`.
     ///
-    /// # Errors Returns the errors of `Identity::load`, or `Pem` if the file of the renewed identity is damaged.
+    /// # Errors
+    /// Returns the errors of `Identity::load`, or `Pem` if the file of the renewed identity is damaged.
     pub fn load(tls: &Path, data: &Path, server_name: String) -> Result<Self, IdentityError> {
         let (mut identity, file) = (Identity::load(tls)?, data.join(FILE));
         let configured = identity.certificate_pem();

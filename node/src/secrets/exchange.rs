@@ -4,8 +4,8 @@
 //! The node that performs a step of a rotation calls all other nodes. In addition, every node calls all others when it
 //! starts, and then periodically calls them one at a time. So a node that was down or cut off learns of changes.
 //!
-//! Invariants: a node confirms only what it has stored; when a node calls all others, the calls run concurrently, so a
-//! slow node does not delay the other calls.
+//! Invariants: a node reports a version to other nodes only after it has stored that version; when a node calls all
+//! others, the calls run concurrently, so a slow node does not delay the other calls.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

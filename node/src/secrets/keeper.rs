@@ -46,7 +46,8 @@ struct Inner {
 }
 
 impl SecretKeeper {
-    /// # Errors If a secret is not valid, or the file of versions in the data directory is damaged.
+    /// # Errors
+    /// If a secret is not valid, or the file of versions in the data directory is damaged.
     pub fn new(config: &NodeConfig) -> Result<Self> {
         let (first, file) = (config.secrets.clone(), config.data.join(FILE));
         let versions = match std::fs::read(&file) {
@@ -123,7 +124,7 @@ impl SecretKeeper {
     }
 }
 
-/// The secrets for the components of a node. The first version in each list is in use.
+/// The secrets for the components of a node. Each list of current keys begins with the version that is in use.
 struct Parts {
     cluster_keys: Vec<KeyVersion>,
     retired_keys: Vec<RetiredKey>,
@@ -167,8 +168,8 @@ impl Inner {
             let ends_unix_ms = versions.ends_unix_ms(SecretKind::Admin, version);
             Ok(AdminKey { access_key: access_key.to_owned(), secret_key: SecretKey::new(secret_key), ends_unix_ms })
         };
-        // A gossip key with an end time is dropped at once. Only the administrator's keys overlap, because clients need
-        // time to switch.
+        // A gossip key with an end time is dropped at once. Only a key of the administrator stays valid until its end
+        // time, because clients need time to switch to the new key.
         let has_ended = |(version, _): &(u32, &str)| versions.ends_unix_ms(SecretKind::Gossip, *version).is_some();
         let gossip = of(SecretKind::Gossip).into_iter().filter(|version| !has_ended(version));
         Ok(Parts {

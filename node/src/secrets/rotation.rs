@@ -25,7 +25,7 @@ use crate::secrets::versions::{RotatedSecret, Versions};
 pub const REPORT_CONTEXT: &str = "secrets";
 /// The lowest feature level at which nodes support versions of secrets.
 const LEVEL: FeatureLevel = FeatureLevel(2);
-/// Within this time all nodes that take part in a rotation use the new version.
+/// The longest time that the nodes in a rotation need to switch to the new version.
 const SWITCH_MS_MAX: u64 = 60_000;
 const KINDS: [SecretKind; 3] = [SecretKind::ClusterKey, SecretKind::Gossip, SecretKind::Admin];
 
@@ -82,7 +82,8 @@ fn version_listing(
 /// Performs a step. `level` is the feature level that all datacenters support, and `write_ms_max` is the longest time
 /// that a write takes.
 ///
-/// # Errors If the step is refused. The error explains why.
+/// # Errors
+/// If the step is refused. The error explains why.
 pub async fn change(
     exchange: &SecretExchange,
     (level, write_ms_max): (FeatureLevel, u64),
@@ -163,8 +164,8 @@ async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepRepor
     Ok(StepReport { version: Some(format!("{version:08x}")), admin, ..StepReport::default() })
 }
 
-/// Removes the oldest version of the cluster key if nothing is sealed under it, and otherwise reports the data that is
-/// still sealed under it.
+/// Removes the oldest version of the cluster key if no data is sealed (encrypted) under it any more. If such data
+/// exists, the version is kept and the report lists that data.
 async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool) -> Result<StepReport> {
     let responses = exchange.exchange_all().await;
     let oldest = exchange.keeper().versions().oldest_cluster_key();

@@ -1,4 +1,5 @@
-//! Searches this datacenter for data that is sealed under a version of the cluster key, before that version is retired.
+//! Searches this datacenter for data that is sealed (encrypted) under a version of the cluster key, before that version
+//! is retired.
 //!
 //! One node searches all partitions. It searches one at a time to limit the load, because the search reads every row.
 //! The caller repeats its request until the search is complete. Nothing new is sealed under a version that was
@@ -17,8 +18,8 @@ use tokio::time::Instant;
 
 /// A non-empty result is returned for this long. The next request begins another search.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(5);
-/// An empty result is kept for this long after the last request, because the searches of other datacenters may take
-/// longer.
+/// An empty result is kept for this long after the last request. The caller repeats its request until the searches of
+/// all datacenters are complete, and the others may take longer than this one.
 const EMPTY_RESULT_KEPT: Duration = Duration::from_secs(30);
 /// The pause after each partition, as a multiple of the time that its search took. The pause leaves disk bandwidth for
 /// client requests.
@@ -66,7 +67,8 @@ impl SealedSearch {
     /// Returns the progress and the results of the search for this version. Starts the search if necessary, and cancels
     /// any search for another version.
     ///
-    /// # Errors Returns the error if the last search failed. The next request starts a new search.
+    /// # Errors
+    /// Returns the error if the last search failed. The next request starts a new search.
     pub fn progress(&self, version: u32) -> Result<SealedTexts, String> {
         let access_keys = self.objects.access_keys_under(version).map_err(|error| error.to_string())?;
         let mut running = self.running.lock();

@@ -6,7 +6,9 @@
 //! it has an entry here only after it has ended. Other versions have random numbers, because two datacenters may rotate
 //! at the same time.
 //!
-//! A cluster key ends when it is retired. Only the derived key that verifies blob ids is then kept.
+//! A version of the cluster key is an exception: a rotation does not expire it. It ends when it is retired, which is
+//! possible once nothing is encrypted under it any more. Its secret is then discarded. Only one key that is derived
+//! from the secret is kept: the key that verifies blob ids.
 //!
 //! This module does no I/O. Invariants: merging is commutative and idempotent, so that the order of messages does not
 //! matter. The secret of a version is never replaced with a different secret. The version in use never ends, even if
@@ -82,7 +84,8 @@ impl Versions {
         encode_record(RecordKind::Secrets, FORMAT, &self.0.values().collect::<Vec<_>>())
     }
 
-    /// # Errors If the bytes are damaged, or were written by a newer release.
+    /// # Errors
+    /// If the bytes are damaged, or were written by a newer release.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         Ok(decode_record::<Vec<RotatedSecret>>(RecordKind::Secrets, FORMAT, bytes)?.into_iter().collect())
     }
@@ -169,7 +172,8 @@ impl Versions {
         self.merge([end]);
     }
 
-    /// Uses a version from now on. With `others_end`, the other versions end at that time.
+    /// Uses a version from now on. If `others_end` is given, all other versions of this secret end at the time
+    /// `others_end` at the latest.
     pub fn use_version(&mut self, (kind, version): (SecretKind, u32), now_unix_ms: u64, others_end: Option<u64>) {
         // The new version must get a later time than the previous one, even if this node's clock is behind.
         let last = self.later(kind).filter_map(|secret| secret.used_since_unix_ms).max().unwrap_or(0);

@@ -1,8 +1,8 @@
 //! Second phase of a node's start: it joins the raft groups of its datacenter. It also starts gossip and volume
 //! replication, because the control group needs them.
 //!
-//! Invariants: before the node issues a timestamp, votes or appends to a log, it queries its peers. They report their
-//! current time, and the last boot of this node that they have recorded (rollback-detected,
+//! Invariants: before the node issues a timestamp, casts a vote or appends to a log, it queries its peers. They report
+//! their current time, and the last boot of this node that they have recorded (rollback-detected,
 //! stamps-below-durable-bound). A node whose disk was restored from an older state switches to new volumes and a new
 //! incarnation of its logs (a *renewal*) before it serves any client.
 
@@ -152,7 +152,8 @@ impl Consensus {
         let control = Control::start(control_config, Arc::clone(&host), Arc::clone(clock), replicas.clone()).await?;
         // Check the feature level again, because the entries that this node has just received may have raised it.
         feature_level::check(store, config.feature_level)?;
-        // Refresh the cluster map first, so that this node does not apply a group plan from before its registration.
+        // The group plan, which lists the members of each raft group, comes from the cluster map. Refresh the map
+        // first, so that this node does not apply a plan that is older than its own registration.
         map.learn(control.newer_maps(|_| 0));
         let plan = map.groups();
         control.apply_plan(&plan);

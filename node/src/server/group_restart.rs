@@ -92,7 +92,8 @@ pub struct VolumeReport {
 
 /// Refuses to start a node on which a restart of the groups was interrupted.
 ///
-/// # Errors `UsageError` if the restart is unfinished. The message explains how to continue.
+/// # Errors
+/// `UsageError` if the restart is unfinished. The message explains how to continue.
 pub(super) fn check_finished(data: &Path) -> Result<()> {
     if data.join(UNFINISHED).exists() {
         bail!(UsageError("`meridian repair restart-groups` did not end on this node; run it again first".to_owned()));
@@ -394,8 +395,9 @@ impl LongerLog {
 }
 
 /// Fails if no datacenter can supply the entries of a log that this node needs next. One datacenter that has these
-/// entries is enough. Only entries that all datacenters have applied are trimmed (`trim-the-released`), so there is no
-/// gap between that datacenter's entries and those of the others.
+/// entries is enough. An entry is trimmed only after all datacenters have applied it (`trim-the-released`). So that
+/// datacenter has also applied every entry that the others have trimmed, and there is no gap between its entries and
+/// theirs.
 fn check_continued(logs: &[LongerLog]) -> Result<()> {
     let given: BTreeSet<(DatacenterId, PartitionId)> =
         logs.iter().filter(|log| !log.is_trimmed).map(|log| (log.origin, log.partition)).collect();

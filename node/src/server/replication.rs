@@ -23,8 +23,8 @@ use crate::server::tasks::Tasks;
 /// All rows and needles are compared with another datacenter within this time.
 const COMPARISON_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
-/// The parts of replication that the consensus phase creates. That phase needs some of them to exchange boot checks
-/// with peers.
+/// The parts of replication that are created earlier, in the consensus phase of the node's start. That phase needs some
+/// of them for the boot checks, in which peers verify that a node's disk was not restored from an older copy.
 pub(super) struct ReplicationParts {
     pub config: ReplicationConfig,
     pub service: ReplicationService,

@@ -1,9 +1,9 @@
 //! Writes that become visible together and are replayed together.
 //!
-//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing. A batch must not
-//! be kept across the installation of a snapshot into its group, because its keys already contain the group's old
-//! prefix. Each group's state has a single owner, which both writes batches and installs snapshots. That owner must
-//! ensure this.
+//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing. A batch that was
+//! built before a snapshot was installed into its group must not be written afterwards: the installation changes the
+//! group's key prefix, and the batch's keys contain the old one. The store does not check this. Each group's state has
+//! a single owner, which both writes batches and installs snapshots, and must keep them in order.
 
 use meridian_index::kv::WriteSet;
 use rocksdb::WriteBatch;

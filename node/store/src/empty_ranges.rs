@@ -1,17 +1,17 @@
 //! Ranges of keys that are known to have no rows, so that scans skip them.
 //!
 //! A deleted row stays in RocksDB's write buffer and tables until they are compacted, and a scan needs about a
-//! microsecond or two to pass it. Each listing of a queue, whose entries are written and deleted in order, would pass
-//! all entries that were ever deleted. Therefore a scan that has passed many deleted rows between two live rows records
-//! that range as empty (`Known::learn`). A row that is written there later splits the range, and its deletion joins the
-//! parts again.
+//! microsecond or two to pass it. This is slow for a queue, whose entries are written and deleted in order: each scan
+//! from the start of the queue would pass all entries that were ever deleted. Therefore a scan that has passed many
+//! deleted rows between two live rows records that range as empty (`Known::learn`). A row that is written there later
+//! splits the range, and its deletion joins the parts again.
 //!
 //! This is only a cache: it is lost with the process, and limited to `RANGES_MAX` ranges for each group.
 //!
 //! Invariants: while the lock of `groups` is free, no range contains a visible row. Three rules ensure this. The key of
 //! a new row is removed from its range before the row becomes visible. The key of a deleted row is added to a range
-//! only after the deletion is visible. A view takes its snapshot and its ranges under the same lock. The rows of a
-//! group are written by one thread at a time.
+//! only after the deletion is visible. A view takes its snapshot and its ranges under the same lock. These rules assume
+//! that the rows of a group are written by one thread at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -4,9 +4,9 @@
 //! a peer is written to the unused slot, and becomes the state when the slot row flips. The slot is the top bit of the
 //! key's prefix.
 //!
-//! Invariants: the slot row and its copy in memory (`slots`) change under the write lock of `slots`, and a view takes
-//! its RocksDB snapshot under the read lock, so that a view sees one whole state. A store that has failed stays failed
-//! (failed-sync-is-final).
+//! Invariants: the slot row and its copy in memory (`slots`) change under the write lock of `slots`. A point-in-time
+//! view of a group reads the slot and takes its RocksDB snapshot under the read lock. So the slot can't flip between
+//! these two steps, and the view sees one whole state. A store that has failed stays failed (failed-sync-is-final).
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};

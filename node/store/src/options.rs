@@ -77,8 +77,8 @@ pub(crate) fn own_column(memory: &SharedMemory) -> Options {
 
 pub(crate) fn state_column(memory: &SharedMemory) -> Options {
     let mut options = column(memory, STATE_WRITE_BUFFER_BYTES);
-    // Each mutation looks up rows that usually do not exist (its request, a fence, the key). A filter over the write
-    // buffer avoids the search in its skip list.
+    // Each mutation looks up rows that usually do not exist (its request id, a write freeze of its bucket, its object
+    // key). A filter over the write buffer avoids the search in its skip list.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     options.set_bottommost_compression_type(DBCompressionType::Zstd);

@@ -34,7 +34,8 @@ pub(crate) struct Rows<'s> {
 }
 
 impl<'s> Rows<'s> {
-    /// Reads a group's current state without a snapshot. It is meant for the only writer of that state.
+    /// Reads a group's current state without a snapshot. It is meant for the group's single writer, because no other
+    /// code changes the rows while that writer reads them.
     pub(crate) fn live(engine: &'s Engine, prefix: [u8; 4]) -> Self {
         let ((), empty) = engine.empty.pin(prefix, || ());
         Self { engine, column: Column::State, prefix, snapshot: None, empty, learns: true }

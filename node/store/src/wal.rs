@@ -12,9 +12,9 @@
 //!
 //! ```text
 //! log file   = blocks of 32 KiB; a record that does not fit is split into fragments
-//! fragment   = masked crc32c u32 LE | length u16 LE | type u8 | payload; under the checksum: type, payload
+//! fragment   = masked crc32c u32 LE | length u16 LE | type u8 | payload; the checksum covers type and payload
 //! payload    = sequence u64 LE | count u32 LE | operations   (of a whole record)
-//! mark       = magic 8 | store identity 16 | sequence u64 LE | crc32c u32 LE, as "log data" in such a payload
+//! mark       = magic 8 | store identity 16 | sequence u64 LE | crc32c u32 LE; RocksDB "log data" in a payload
 //! ```
 //!
 //! A mark contains the store's identity, which clients don't know. So a client can't forge a mark inside a row that it
@@ -208,7 +208,8 @@ fn scan(file: &File) -> io::Result<Scan> {
     unreachable!("a file ends")
 }
 
-/// Appends `payload` to the start of a record in `begun`, up to the length of a batch header. The rest is not needed.
+/// `begun` holds the first bytes of a record. Appends bytes of `payload` to it until it contains a whole batch header.
+/// The rest of the record is not needed.
 fn head(mut begun: Vec<u8>, payload: &[u8]) -> Vec<u8> {
     let missing = BATCH_HEADER_LENGTH.saturating_sub(begun.len());
     begun.extend_from_slice(&payload[..missing.min(payload.len())]);

@@ -53,7 +53,8 @@ pub enum FormError {
 impl Form {
     /// Reads the form up to the start of its file. Fields after the file are ignored, as in S3.
     ///
-    /// # Errors Any variant of `FormError`.
+    /// # Errors
+    /// Any variant of `FormError`.
     pub async fn read<S>(body: S, content_type: &str) -> Result<Self, FormError>
     where
         S: Stream<Item = Result<Bytes, StreamError>> + Send + Unpin + 'static,

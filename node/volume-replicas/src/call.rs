@@ -82,7 +82,7 @@ pub(crate) enum Verb {
     DeleteAll {
         end: u64,
     },
-    /// The response is a range of the file's committed bytes, unchanged.
+    /// Reads a range of the volume file's committed bytes. The response contains them exactly as they are stored.
     Range {
         offset: u64,
         length: u64,

@@ -20,8 +20,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const DELAY_ALLOWED: Duration = Duration::from_millis(2);
 /// The usual latency is a moving average over about this many appends.
 const USUAL_APPENDS: u32 = 64;
-/// Appends within this time after a piece and its pause may have been delayed by the copy, so they don't count towards
-/// the usual latency.
+/// A copy counts as running for this long after the end of its last pause. Appends during that time may have been
+/// delayed by the copy, so they don't count towards the usual latency.
 const COPYING_FOR: Duration = Duration::from_secs(2);
 
 /// Shared by all copies to one node.

@@ -25,7 +25,8 @@ pub const WINDOW_BATCHES_MAX: usize = 4;
 /// A primary starts no further batch while this many bytes wait for their acknowledgement.
 pub const WINDOW_BYTES_MAX: u64 = 32 << 20;
 /// Maximum number of times that a primary starts its session on one secondary. A secondary loses the session when it
-/// restarts. If it also loses the session of the last attempt, it counts as failed.
+/// restarts. The primary then starts the session again. If the session is lost after the last allowed start, the
+/// secondary counts as failed.
 pub const BEGIN_ATTEMPTS_MAX: u32 = 4;
 
 /// Identifies one process of a primary. The value is the boot counter of its node, so a later process has a greater

@@ -40,7 +40,8 @@ const BODIES_KIB_MAX: usize = 256 << 10;
 pub struct ReplicaTimings {
     /// If a secondary needs longer than this to make a batch durable, the volume accepts no more appends.
     pub acknowledge_max: Duration,
-    /// A shorter limit that applies if another node can replace the slow secondary, so that writers don't wait for it.
+    /// A shorter limit than `acknowledge_max`. It applies if another node can replace the slow secondary, so that
+    /// writers don't have to wait for that secondary.
     pub slow_after: Duration,
     /// After this time without a response to a read, a second replica is read in parallel.
     pub hedge_after: Duration,
@@ -124,8 +125,9 @@ impl Replicas {
     /// on every replica of this datacenter.
     ///
     /// # Errors
-    /// If `take_another` is true, the caller may append to another volume at once, and reports the failed volume to the
-    /// control group. After any error it is unknown whether the needle is in the volume.
+    /// If the error's `take_another` method returns true, the caller may append to another volume at once. The caller
+    /// then also reports the failed volume to the control group. After any error it is unknown whether the needle is in
+    /// the volume.
     pub async fn append(
         &self,
         volume: VolumeId,
@@ -210,10 +212,10 @@ impl Replicas {
         self.inner.volumes.close_through(t);
     }
 
-    /// Starts this node's session as a volume's primary now instead of with the next append. Bytes that were in flight
-    /// when the previous session ended are then committed if all replicas have them; otherwise the volume is reported
-    /// as failed. Until the session has started, the volume's closed timestamp does not advance
-    /// (closed-before-watermark). Returns at once.
+    /// Starts this node's session (see `Session`) as the primary of a volume. Without this call, the session would
+    /// start only with the next append. Bytes that were in flight when the previous session ended are then committed if
+    /// all replicas have them; otherwise the volume is reported as failed. Until the session has started, the volume's
+    /// closed timestamp does not advance (closed-before-watermark). Returns at once.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Volume`, and `TakeAnother` when this node is not the primary of an open volume.

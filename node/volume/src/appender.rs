@@ -9,8 +9,8 @@
 //! - A batch is written only when the previous one is durable. A flag in its first needle marks the start of the batch,
 //!   so that crash recovery can distinguish a torn batch from damage (`scan::cut_at`).
 //! - An append succeeds only when it is durable; none succeeds after a failed write or sync (failed-sync-is-final).
-//! - Stamps rise with the offsets, and each is greater than every timestamp that `close_through` received before it
-//!   (closed-before-watermark).
+//! - The stamps of needles increase with their offsets. After a call of `close_through(t)`, every new needle gets a
+//!   stamp greater than `t` (closed-before-watermark).
 
 use std::sync::Arc;
 use std::thread::JoinHandle;

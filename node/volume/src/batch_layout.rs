@@ -37,7 +37,8 @@ impl<'a> BatchLayout<'a> {
     }
 
     /// Assigns the next needle's offset and stamp. `table` is the block table of `data`, which has one checksum per
-    /// block. May block while the clock makes its upper bound durable.
+    /// block. May block, because the clock keeps an upper bound of its stamps on disk, and sometimes has to raise and
+    /// sync this bound.
     ///
     /// # Errors
     /// `Full`, `KeyUsed`, `Clock`: the other needles of the commit are not affected.

@@ -9,8 +9,8 @@
 //!   24  zeros
 //! ```
 //!
-//! An entry includes the needle's offset, so that it can only delete the needle that was there when it was written. All
-//! entries have the same size, so that a reader can skip a damaged entry and continue with the next.
+//! An entry includes the needle's offset, so that it deletes only the needle that was at this offset when the entry was
+//! written. All entries have the same size, so that a reader can skip a damaged entry and continue with the next.
 //!
 //! Invariants: a delete is durable before it succeeds; one sync serves all waiting deletes (group commit); the first
 //! delete creates the file.

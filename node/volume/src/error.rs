@@ -42,8 +42,8 @@ pub enum VolumeError {
     MaybeDamaged(Fid),
     #[error("range {start}..{end} is outside of a needle of {size} bytes")]
     RangeOutside { start: u32, end: u32, size: u32 },
-    /// If the needle is in a local file, read another copy. If it was fetched for a mirror, fetch it again, if
-    /// necessary from another replica.
+    /// The needle's bytes do not match its checksum. If they were read from a local file, read another copy. If they
+    /// were just received for a mirror, fetch them again, if necessary from another replica.
     #[error("volume {volume}: the needle at offset {offset} fails its checksum")]
     CorruptNeedle { volume: VolumeId, offset: u64 },
     #[error("volume {volume}: offset {offset} is beyond {committed}, the end of what is here")]

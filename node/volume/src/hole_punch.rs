@@ -10,8 +10,8 @@
 //!   also include gaps that were copied from another replica. The index journal lists those.
 //! - The headers of gaps are durable before a hole is made. Until then the old needles can be read, so a crash at any
 //!   moment leaves a file that can be read from start to end.
-//! - Only sealed volumes and mirrors have gaps: in other volumes, crash recovery uses the needles at the end of the
-//!   file to detect a torn write.
+//! - Only sealed volumes and mirrors have gaps. Other volumes must keep their needles intact, because crash recovery
+//!   uses the needles at the end of the file to detect a torn write.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -30,7 +30,8 @@ use crate::state::Phase;
 use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, gap};
 
-/// Longest hole that is made in one call, in bytes. It limits how long the call blocks raw reads.
+/// Longest hole that is made in one call, in bytes. Reads of the file's raw bytes wait while a hole is made, so this
+/// limits their delay.
 const HOLE_SIZE_MAX: u64 = 4 << 20;
 /// Maximum number of holes in one step.
 const HOLES_IN_STEP_MAX: usize = 1024;

@@ -137,8 +137,9 @@ impl Index {
         }
     }
 
-    /// Deletes needles. A needle at or after `committed` has not arrived yet, and is dropped when it does. `in_file` is
-    /// the count and size of the needles that the caller has already deleted in the sorted file.
+    /// Deletes needles. `committed` is the committed length of the volume. A needle at or after this offset has not
+    /// arrived yet, and is dropped when it arrives. `in_file` is the count and size of the needles that the caller has
+    /// already deleted in the sorted file.
     pub(crate) fn delete(&mut self, deletes: &[Delete], in_file: Total, committed: u64) {
         self.total.subtract(in_file);
         for (key, offset) in deletes {

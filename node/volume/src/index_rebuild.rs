@@ -1,9 +1,9 @@
 //! Rebuilds the index journal of an open or sealed volume from its data. This is needed when the journal is damaged, or
 //! when it lists damage that has since been repaired.
 //!
-//! Invariants: the old journal stays until the new one is complete and durable; appends are blocked only while the
-//! rebuild reads the bytes that were appended during its main scan; the new journal covers the same range of the volume
-//! as the old one.
+//! Invariants: the old journal stays until the new one is complete and durable; appends continue during the main scan
+//! of the volume, and are blocked only while a second scan reads the bytes that were appended meanwhile; the new
+//! journal covers the same range of the volume as the old one.
 
 use meridian_types::Timestamp;
 

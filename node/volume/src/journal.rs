@@ -15,12 +15,13 @@
 //!   40  entries   needles: key u64, offset/8 u32, length u32 · ranges: offset u64, length u64, known u64, key u64
 //! ```
 //!
-//! A gap (`gap`) is listed like a needle, with the key `GAP_KEY` and its size/8 as the length.
+//! A gap replaces a run of deleted needles in the volume file (see `gap`). It is listed like a needle, with the key
+//! `GAP_KEY` and its size/8 as the length.
 //!
-//! A block is written after its needles are durable and before they are acknowledged. For a volume of this datacenter,
-//! unlike a mirror, the journal is not synced after each block. If a power cut loses a block, the next start rebuilds
-//! it by scanning the data. If only the process is killed, the block survives and proves that its needles were
-//! committed. `load` reports this committed length as `Loaded::recorded`.
+//! A block is written after its needles are durable and before they are acknowledged. The journal of a mirror is synced
+//! after each block, but the journal of this datacenter's own volumes is not. If a power cut loses a block, the next
+//! start rebuilds it by scanning the data. If only the process is killed, the block survives and proves that its
+//! needles were committed. `load` reports this committed length as `Loaded::recorded`.
 //!
 //! Invariants: blocks form a chain, in which the `from` of each block equals the `to` of the previous block; a block
 //! never covers bytes that are not durable.
@@ -56,8 +57,9 @@ pub(crate) type Entry = (NeedleKey, NeedleLocation);
 /// The key of a gap. It is never issued for a needle.
 const GAP_KEY: NeedleKey = NeedleKey(u64::MAX);
 
-/// The journal entry for a gap that a scan found or that was copied from another replica. The entry records the gap's
-/// whole range, because the gap header in the data file changes when the gap grows.
+/// The journal entry for a gap that a scan found or that was copied from another replica. The entry records both the
+/// start and the size of the gap. The size can't be taken from the gap header in the volume file later, because that
+/// header changes when the gap grows.
 pub(crate) fn gap_entry(gap: &Range<u64>) -> Entry {
     let units = u32::try_from((gap.end - gap.start) / ALIGNMENT).expect("a volume ends at VOLUME_SIZE_MAX");
     (GAP_KEY, NeedleLocation::new(gap.start, units))

@@ -9,8 +9,8 @@
 //!   (seal-keeps-acknowledged, failed-sync-is-final).
 //! - Readers and mirrors see only committed bytes (committed-bytes-only), addressed by volume, generation and offset
 //!   (mirror-by-generation).
-//! - A mirror's live needles are byte-identical to its source's, at the same offsets, up to the mirror's committed
-//!   length (offsets-never-move). The bytes of deleted needles may be gone.
+//! - Up to its committed length, a mirror has the same live needles as its source volume, with the same bytes at the
+//!   same offsets (offsets-never-move). The bytes of deleted needles may be gone.
 //! - Bytes are verified before they are returned. Bytes that fail their checksum are reported as damaged and stay in
 //!   the file. The only exception is a torn write that a crash left at the end of the file, which is truncated.
 

@@ -21,8 +21,8 @@
 //! object). To read a range of a large needle, only the blocks that overlap the range have to be verified. The checksum
 //! is the first field because it is computed last and read first. See docs/formats/volume.md.
 //!
-//! Invariants: bytes that pass `verify` are exactly those that `encode_front` and the data produced at that offset;
-//! every bit is covered, including the padding.
+//! Invariants: a needle passes `verify` only if it is exactly what was written at that offset: the output of
+//! `encode_front`, the data and the padding. Every bit is checked.
 
 use crc_fast::{CrcAlgorithm, Digest};
 use meridian_types::limits::NEEDLE_SIZE_MAX;

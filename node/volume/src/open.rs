@@ -6,7 +6,8 @@
 //! killed that data may exist only in the page cache, and readers and mirrors may see only durable bytes
 //! (committed-bytes-only). The journals are synced last, because they only repeat what the data contains.
 //!
-//! Invariants: acknowledged bytes are never truncated; everything else that fails its checksum is listed and kept.
+//! Invariants: acknowledged bytes are never truncated; apart from a torn write at the end of the file, bytes that fail
+//! their checksum are kept and listed as damaged.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -106,8 +107,9 @@ fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHe
     best.map_or(Ok(()), |packed| file.use_packed(packed).map(drop))
 }
 
-/// Opens the volume file. The volume file of a packed volume contains only a header, so it is recreated if it was
-/// deleted. Without this file, the volume would count as missing, and a new copy would replace the packed needles.
+/// Opens the volume's data file. A packed volume keeps its needles in a separate packed file, and its data file
+/// contains only a header. Such a data file is recreated if it was deleted. Otherwise the volume would count as
+/// missing, and a new copy of the volume would replace the packed needles.
 fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskError> {
     let missing = match disk.open(&files.data) {
         Err(error) if error.is_not_found() => error,

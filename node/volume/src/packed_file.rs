@@ -45,7 +45,7 @@ impl PackedNames {
     }
 }
 
-/// The packed bytes of a volume before `through`.
+/// An open packed file. It holds the live needles of a volume that lie before the volume offset `through`.
 #[derive(Debug)]
 pub(crate) struct Packed {
     names: PackedNames,

@@ -2,9 +2,10 @@
 //! because a small live needle between deleted ones still occupies a whole file system block, and because some file
 //! systems do not support holes.
 //!
-//! The runs of live needles are copied unchanged, step by step, while the volume stays in use. Then readers are
-//! switched to the packed file (`packed_file`), and the volume file is truncated. A packed file does not change: when
-//! many of its needles are deleted, the volume is packed again, into a file with another name.
+//! A run is a sequence of adjacent live needles. The runs are copied unchanged, step by step, while the volume stays in
+//! use. Then a table that locates each run in the new file is written, in two copies. Finally, readers are switched to
+//! the packed file (`packed_file`), and the volume file is truncated. A packed file does not change: when many of its
+//! needles are deleted, the volume is packed again, into a file with another name.
 //!
 //! Invariants: a volume is packed only if it has no damaged ranges and is either sealed or a mirror that is not
 //! growing; packing frees at least as many bytes as it writes.
@@ -138,8 +139,8 @@ impl Packing {
         let volume = Arc::clone(&self.volume);
         {
             // If the volume is reopened (after a crash, or by `restore_file`), any packed file that has a table is
-            // used. So this lock blocks writes to the volume from before the tables are written until they are in use
-            // or removed.
+            // used, even if it is out of date. So the volume must not be written while the tables exist but are not in
+            // use. This lock blocks writes until the tables are in use or removed.
             let _appends = volume.journal.lock();
             if volume.file.writes() != self.writes {
                 // Give up, because the volume was written during packing and the packed file is out of date.

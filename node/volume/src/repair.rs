@@ -41,7 +41,8 @@ pub fn damaged_parts(damaged: &[DamagedRange]) -> Vec<Range<u64>> {
 struct Content {
     needles: Vec<(NeedleKey, NeedleLocation)>,
     gaps: Vec<Range<u64>>,
-    /// The bytes to write. A gap that extends past the range is shortened to end with it.
+    /// The bytes to write. A gap is a run of deleted needles. If a gap extends past the range, it is shortened so that
+    /// it ends where the range ends.
     bytes: Vec<u8>,
 }
 
@@ -98,8 +99,8 @@ pub(crate) fn repair(volume: &Volume, offset: u64, data: &Bytes) -> Result<(), V
     Ok(())
 }
 
-/// Removes an intact range from the list of damaged ranges. Needles that the damage had hidden are added to the index.
-/// Deleted needles stay deleted.
+/// Removes an intact range from the list of damaged ranges. Needles that could not be identified while the range was
+/// damaged are added to the index. Deleted needles stay deleted.
 fn reveal(volume: &Volume, intact: Range<u64>, needles: Vec<(NeedleKey, NeedleLocation)>) {
     let unknown: Vec<DamagedRange> = volume.tail.lock().damaged.clone();
     for (key, place) in needles {

@@ -5,14 +5,17 @@
 //! (`appender`). The functions here block on the disk, so async tasks must not call them.
 //!
 //! Invariants:
-//! - A batch is one write and one sync, and starts only when the previous batch is durable. So on every replica, a
-//!   needle with the `batch_first` flag proves that all earlier needles were durable (`scan::cut_at`).
-//! - If there are other replicas, each offset is written only once. A failed write fails this replica, because the
-//!   others may already have the bytes. After a write that failed on a full disk, the file can still be sealed, be
-//!   filled from another replica and have its space freed.
+//! - A batch is one write and one sync, and starts only when the previous batch is durable. The first needle of a batch
+//!   has the `batch_first` flag. So on every replica, a needle with this flag proves that all earlier needles were
+//!   durable (`scan::cut_at`).
+//! - If there are other replicas, each offset is written only once. After a failed write, this replica is marked as
+//!   failed. It can't reuse the offset for another batch, because the other replicas may already have the failed batch
+//!   there. After a write that failed on a full disk, the file can still be sealed, be filled from another replica and
+//!   have its space freed.
 //! - If the disk is found to be full before a batch is sent anywhere, only the needles of that batch are refused. The
 //!   replica does not fail.
-//! - Only durable bytes are committed, and none after the volume is fenced (seal-keeps-acknowledged).
+//! - Only durable bytes are committed, and none after the volume is fenced. The fence is the first step of a seal, and
+//!   stops new appends (seal-keeps-acknowledged).
 
 use std::collections::{HashSet, VecDeque};
 use std::io::IoSlice;
@@ -209,7 +212,8 @@ impl ReplicaFile {
         PlacedNeedles { batch: Some(batch).filter(|batch| !batch.needles.is_empty()), outcomes }
     }
 
-    /// Verifies the primary's bytes for `offset`, which must consist of complete needles.
+    /// Verifies `data`, which the primary has sent to be written at `offset`. The data must consist of complete
+    /// needles.
     ///
     /// # Errors
     /// `CorruptNeedle` with the offset of the first invalid one.

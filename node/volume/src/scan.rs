@@ -1,7 +1,7 @@
 //! Reads needles from a part of a volume file that no journal covers: after a crash, or to rebuild the index.
 //!
-//! `scan` returns the needles, gaps and damaged ranges. `cut_at` decides whether the file ends with a torn write, and
-//! where that write begins. Neither changes the file.
+//! `scan` returns the needles, the gaps (ranges of deleted needles) and the damaged ranges. `cut_at` decides whether
+//! the file ends with a torn write, and where that write begins. Neither changes the file.
 //!
 //! Invariants: everything in the examined range is either a valid needle, or in a gap or a damaged range; only bytes
 //! that were never acknowledged are truncated; everything else that fails its checksum is reported as damage.

@@ -3,8 +3,8 @@
 //! `VolumeSet` looks up a volume and forwards the call to it. Callers decide which volume to write to, which
 //! datacenters mirror it, and when it is sealed.
 //!
-//! Invariants: each volume that accepts appends and has the role `Sole` has one appender thread; a volume is in the set
-//! only when its files are durable.
+//! Invariants: each volume that accepts appends and has the role `Sole` (the only replica in its datacenter) has one
+//! appender thread; a volume is in the set only when its files are durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -187,9 +187,9 @@ impl VolumeSet {
         self.create_as(header, ReplicaRole::Secondary, Phase::Open)
     }
 
-    /// Starts a copy of a sealed volume with the header's epoch: `fill` appends the bytes, `seal_at` completes the
-    /// copy. Returns the offset from which to fill. If an incomplete local replica exists, that offset is its durable
-    /// end. Blocks on the disk.
+    /// Starts a local copy of a sealed volume. The copy gets the epoch in `header`. The caller then appends the bytes
+    /// with `fill`, and completes the copy with `seal_at`. Returns the offset from which to fill. If an incomplete
+    /// local replica exists, that offset is its durable end. Blocks on the disk.
     ///
     /// # Errors
     /// As `create`; `StaleEpoch` when the local replica is sealed.
@@ -290,8 +290,8 @@ impl VolumeSet {
         Ok(ReplicaFile::new(slot.volume.clone(), self.clock.clone(), self.size_max))
     }
 
-    /// Appends bytes of another replica from `offset` on to an unfinished copy. In other respects it behaves like
-    /// `mirror_append`.
+    /// Appends `data` to an unfinished copy. `data` is the part of another replica's file that starts at `offset`. In
+    /// other respects it behaves like `mirror_append`.
     ///
     /// # Errors
     /// As `mirror_append`.
@@ -323,7 +323,7 @@ impl VolumeSet {
         blocking(move || repair::repair(&volume, offset, &data)).await
     }
 
-    /// Whether the disk has more free space than the reserve that needles must leave.
+    /// Whether the disk has more free space than its reserve. The reserve is space that needles may not use.
     pub fn has_room(&self) -> bool {
         has_room(&*self.disk, &self.directory, 0)
     }
@@ -364,8 +364,8 @@ impl VolumeSet {
     }
 
     /// Ensures that no later append to any volume of this datacenter gets a stamp up to `t` (closed-before-watermark).
-    /// A volume's `closed` reaches `t` when its needles in flight are committed. For a failed volume, this happens only
-    /// when it is sealed.
+    /// A volume's closed timestamp (`VolumeStatus::closed`) reaches `t` when its needles in flight are committed. For a
+    /// failed volume, this happens only when it is sealed.
     pub fn close_through(&self, t: Timestamp) {
         // Advance the clock first, so that every later stamp is above `t`.
         self.clock.observe(t);
@@ -398,7 +398,8 @@ impl VolumeSet {
         reader::read_raw(volume, offset, size_max).await
     }
 
-    /// Appends bytes of the source's file from `offset` on to a mirror, and returns the mirror's durable end.
+    /// Appends `data` to a mirror, and returns the mirror's durable end. `data` is the part of the source's file that
+    /// starts at `offset`.
     ///
     /// The bytes may overlap those that the mirror already has, and may end inside a needle. Only complete, verified
     /// needles after the mirror's current end are kept. If the end does not advance, the next needle was incomplete.

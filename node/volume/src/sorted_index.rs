@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! first page, 4096 bytes: file header (kind sorted index), then
-//!   64  checksum  u32  CRC32C of its place in this file and of everything after this field
+//!   64  checksum  u32  CRC32C of its position (volume, generation, offset) and of the rest of the page
 //!   68  magic     "Ms", version u8 1, zero u8
 //!   72  needles, bytes of their data, bytes of the volume file that they occupy: u64 each
 //!   96  covered part of the index journal: position, through, stamp: u64 each
@@ -144,9 +144,10 @@ impl SortedIndex {
         is_whole.then(|| self.search(number, &page, key).map(|(_, place)| place))
     }
 
-    /// Used only for the table of a packed file, whose keys are the volume offsets of runs. Returns the runs that
-    /// overlap `range`. If an end of the range lies in a gap, the run beyond that gap is included. Returns `None` if
-    /// `read` would have to wait for the device.
+    /// Used only for the table of a packed file (see `packed_file`). Each entry of that table is a run, a sequence of
+    /// adjacent live needles, and its key is the run's offset in the volume. Returns the runs that overlap `range`. If
+    /// the range starts in a gap between runs, the run before the gap is included. If it ends in a gap, the run after
+    /// the gap is included. Returns `None` if `read` would have to wait for the device.
     pub(crate) fn around(&self, range: Range<u64>, read: &Read) -> Result<Option<Vec<Entry>>, DiskError> {
         let mut found = Vec::new();
         for number in self.page_of(NeedleKey(range.start)).unwrap_or(0)..self.firsts.len() {

@@ -1,11 +1,12 @@
 //! Moves the indexes of sealed volumes and mirrors from memory to sorted files (`sorted_index`).
 //!
 //! A sorted file alternates between two names, so the new file is written beside the old one while the volume stays in
-//! use. Deletes that arrive meanwhile are recorded and then applied to the new file. After a crash, the next start uses
-//! a complete file, and reads the journals from the positions that this file records.
+//! use. Deletes that arrive meanwhile are recorded and then applied to the new file. A sorted file records how much of
+//! the volume's index journal and delete journal it covers. After a crash, the node uses a sorted file that was written
+//! completely, and reads only the rest of both journals.
 //!
-//! Invariants: a volume that accepts appends is never sorted; a sorted file must list all needles that it covers, so
-//! none is written while damaged ranges wait for repair.
+//! Invariants: a volume that accepts appends is never sorted; a sorted file must list all needles in the part of the
+//! volume that it covers, so no sorted file is written while damaged ranges wait for repair.
 
 use std::sync::atomic::Ordering;
 

@@ -33,7 +33,8 @@ impl ReplicaRole {
     }
 }
 
-/// A fenced replica's report (seal-keeps-acknowledged).
+/// What a replica reports once it is fenced, that is, once it refuses further appends so that the volume can be sealed
+/// (seal-keeps-acknowledged).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceReport {
     pub epoch: Epoch,

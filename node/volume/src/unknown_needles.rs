@@ -1,5 +1,6 @@
-//! Lists the live needles of a volume whose keys are not in a given list, with the first bytes of their data. The sweep
-//! uses this to find needles that failed writes left behind (horizon-before-sweep).
+//! Lists the live needles of a volume that the caller does not know. The caller passes the needle keys that it knows,
+//! and gets each other needle with the first bytes of its data. This is used by the sweep, which finds and deletes the
+//! needles that were left behind by failed writes (horizon-before-sweep).
 //!
 //! Invariants: listing changes nothing; needles are listed in offset order, which is also stamp order; a needle that
 //! fails its checksum is not listed.

@@ -50,9 +50,9 @@ pub(crate) struct Files {
     pub(crate) state: PathBuf,
     pub(crate) data: PathBuf,
     pub(crate) index: PathBuf,
-    /// Either path may hold the sorted index.
+    /// The two paths of the sorted index. A new sorted index is written to the path that the current one does not use.
     pub(crate) sorted: [PathBuf; 2],
-    /// Either set of files may hold the packed needles.
+    /// Two alternative sets of files for a packed volume (see `packed_file`). Either set may be the current one.
     pub(crate) packed: [PackedNames; 2],
     pub(crate) deletes: PathBuf,
 }
@@ -88,13 +88,14 @@ pub(crate) struct Tail {
     /// The length that is durable here. It can exceed `committed` only in a replicated volume.
     pub(crate) durable: u64,
     pub(crate) closed: Timestamp,
-    /// The timestamp that `closed` should reach. No later append gets a stamp up to it, but a needle in flight may have
-    /// one.
+    /// The timestamp that `closed` should reach. New appends are stamped above it. A needle in flight (stamped but not
+    /// committed yet) may still have a stamp at or below it.
     pub(crate) close_wanted: Timestamp,
-    /// The recorded committed length that startup found. It exceeds `committed` when acknowledged bytes are missing.
+    /// The greatest committed length that was recorded on disk before this start. It exceeds `committed` when
+    /// acknowledged bytes are missing.
     pub(crate) acknowledged: u64,
-    /// The durable length at startup. While `committed` is below it, more than `committed` may have been acknowledged,
-    /// because a power cut can lose the record of a commit.
+    /// The durable length at startup. A power cut can lose the record of a commit. So while `committed` is below this
+    /// length, the bytes between the two may already have been acknowledged.
     pub(crate) found: u64,
     /// Whether there are stamped needles that are not committed yet.
     pub(crate) in_flight: bool,

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A number for all versions of commands and rows that a release understands. A release also understands all lower
+/// Identifies the set of command and row formats that a release understands. A release also understands all lower
 /// levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16);

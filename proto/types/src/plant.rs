@@ -61,21 +61,22 @@ pub enum Planted {
     WriteFreezeIgnored,
     /// A partition accepts mutations of a bucket whose home is another datacenter (home-takes-all-writes).
     HomeIgnored,
-    /// A node votes although not enough disks have confirmed its boot.
+    /// A booting node votes in raft before enough nodes with intact disks have reported which of its earlier boots they
+    /// remember.
     UnconfirmedDiskVotes,
-    /// A disk that has never voted counts towards the majority that confirms a boot.
+    /// A node with an unused disk (one on which it has never voted) counts towards the majority that confirms a boot.
     UnusedDiskConfirms,
     /// The lag of a silent destination is taken from its last report, and does not grow (loss-within-budget).
     OldReportBelieved,
     /// The usage of a bucket still counts the bytes of an object that was overwritten.
     OverwrittenBytesCounted,
-    /// A datacenter is founded again although a node whose disk may have survived has not responded
-    /// (one-founding-again).
+    /// A datacenter is founded again, as if all its disks were lost, although one of its nodes has not responded and
+    /// may still have an intact disk (one-founding-again).
     SilentDiskTakenForLost,
     /// The data that a datacenter held before its disks were lost is still counted as stored (lost-disks-hold-nothing).
     LostDisksCounted,
-    /// A write whose row has reached another datacenter without its bytes is not shown as being at risk, if the write
-    /// is newer than the last report of its own datacenter.
+    /// A write is not shown as being at risk if it is newer than the last report of the datacenter that accepted it,
+    /// even when another datacenter reports that it has the write's row but not its bytes.
     RowsAfterReportIgnored,
     /// A full copy from another datacenter leaves out the tombstones (absence-is-merged).
     CopyWithoutTombstones,

@@ -255,7 +255,8 @@ impl LocalNode {
     }
 
     /// Like `check`, for requests that only a node of the same datacenter may make. Also checks that `to` is this node,
-    /// because a wiped node returns under a new id, perhaps at its old address.
+    /// because a wiped node returns under a new id, perhaps at its old address. It must not accept requests that are
+    /// meant for its old id.
     ///
     /// # Errors
     /// Those of `check`, `OtherDatacenter`, `OtherNode`.

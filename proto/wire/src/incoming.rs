@@ -1,5 +1,5 @@
-//! The connections of the gRPC port: at most `CONNECTIONS_MAX` at once, each with TCP_NODELAY, which tonic sets only on
-//! listeners that it binds itself.
+//! Accepts the connections of the gRPC port, at most `CONNECTIONS_MAX` at once. This module sets TCP_NODELAY on each
+//! connection, because tonic does so only for listeners that it binds itself.
 //!
 //! Invariants: a connection above the limit is closed before any byte of it is read, TLS included; a failing `accept`
 //! (no file descriptors) causes a pause and never closes the port.

@@ -1,5 +1,5 @@
 //! The internal protocol between nodes: the gRPC services generated from `proto/*.proto`, the checks that convert
-//! messages to the program's types, and the mutual TLS under both gRPC and the bulk HTTP/1.1 port.
+//! messages to the program's types, and mutual TLS. Both gRPC and the HTTP/1.1 port for bulk data use this TLS layer.
 //!
 //! It makes no decisions: no retry, no routing, no state. Bulk data is not sent over gRPC.
 //!

@@ -1,8 +1,10 @@
 //! Tracks the source timestamp up to which the mirror of one volume is complete.
 //!
-//! A report of the source usually arrives before the bytes that it describes. So the (`committed`, `closed`) pairs of
-//! some reports are kept as checkpoints. When the mirror's length reaches a checkpoint's `committed`, the mirror is
-//! complete through that checkpoint's `closed` timestamp. Each `MirrorProgress` covers one volume.
+//! The source reports two values for a volume: a length, `committed`, and a timestamp, `closed`. Everything that is
+//! stamped at or below `closed` lies within that length. A report usually arrives before the bytes that it describes,
+//! so the two values of some reports are kept as checkpoints. When the mirror's length reaches a checkpoint's
+//! `committed`, the mirror is complete through that checkpoint's `closed` timestamp. Each `MirrorProgress` covers one
+//! volume.
 //!
 //! Invariants: checkpoints increase in both values; dropping a checkpoint only delays the watermark; `complete_through`
 //! decreases only when the mirror set or the file generation has changed, and then to zero (closed-before-watermark).
@@ -28,7 +30,8 @@ pub(super) struct MirrorProgress {
     /// The `committed` of the last checkpoint that the local bytes have reached.
     settled: u64,
     checkpoints: VecDeque<Checkpoint>,
-    /// The parked ranges, as a map from start offset to end offset. They do not overlap.
+    /// The parked ranges (bytes that could not be fetched), as a map from start offset to end offset. They do not
+    /// overlap.
     parked: BTreeMap<u64, u64>,
     /// Set while bytes that had been counted are missing: the watermark stays at this value.
     frozen_at: Option<Timestamp>,
@@ -117,8 +120,9 @@ impl MirrorProgress {
         self.settle();
     }
 
-    /// Everything of the volume stamped at or below it is durable here. `None` when the volume does not count: it is
-    /// not mirrored here, or no report has named it yet (then `registry_closed` bounds the watermark).
+    /// Returns the timestamp up to which all data of the volume is durable here. Returns `None` if the volume does not
+    /// limit the watermark: it is not mirrored here, or no report has named it yet. In the second case,
+    /// `registry_closed` limits the watermark instead.
     pub(super) fn bound(&self) -> Option<Timestamp> {
         if self.mirrored_here != Some(true) {
             return None;

@@ -96,7 +96,8 @@ fn a_mirror_of_a_growing_volume_advances_the_watermark_with_each_report() {
 
 #[test]
 fn new_volumes_limit_the_watermark_until_they_are_reported() {
-    // The source registered volume 2 at 20 and wrote to it: until a report names it, the registry bounds the watermark.
+    // The source registered volume 2 at time 20 and wrote to it. Until a report names this volume, the closed timestamp
+    // of the source's volume registry limits the watermark.
     let mut watermark = DataWatermark::new(Timestamp::ZERO);
     watermark.set_meta(at(100));
     watermark.report(&report(20, &[open(1, 100, 90)]));

@@ -292,7 +292,8 @@ fn a_moved_mirror_counts_from_the_first_report_that_knows_of_it() {
     report(&mut group, 4, 60, 0);
     assert_eq!(report(&mut group, 2, 20, 0), 20);
 
-    // Node 2 is gone. Node 4 reported 60 before it got node 2's mirrors, and another such report is in flight.
+    // Node 2 is gone, and its mirrors move to node 4. Node 4 reported a progress of 60 before the move. Its next report
+    // (70) is also computed before the move, but arrives after it.
     let moved = |volumes| Command::MoveMirrors { volumes, from: NodeId(2), to: NodeId(4) };
     assert_eq!(group.apply(moved(vec![mirror(1)])), Response::MirrorsAssigned);
     assert_eq!(report(&mut group, 4, 70, 0), 20, "computed before the move");

@@ -1,4 +1,5 @@
-//! `Follower` checks the incremental update of the registry. The tests of the state machine apply each command with it.
+//! Tests of the registry's incremental update. The tests of the state machine apply every command through the helper
+//! `Follower`, which checks the update after each command.
 
 use meridian_index::Machine;
 use meridian_index::MachineError;

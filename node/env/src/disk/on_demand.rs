@@ -1,7 +1,8 @@
 //! Opens files when they are used, and closes idle ones. This is needed because a node can have more volumes than it
 //! may have open files.
 //!
-//! It wraps another disk and adds no failure of its own: a file that was closed is opened again by its path.
+//! `OnDemandDisk` wraps another disk and adds no failure of its own: a file that was closed is opened again by its
+//! path.
 //!
 //! Invariants:
 //! - A file with writes that are not synced stays open: a sync through another descriptor might not report their

@@ -19,7 +19,8 @@ use super::{Disk, DiskError, DiskFile};
 /// The maximum number of pieces in one vectored write (IOV_MAX of Linux).
 const PIECES_MAX: usize = 1024;
 
-/// Files of the operating system. Clones of the `Arc` are the same failure domain.
+/// Files of the operating system. All clones of an `Arc<RealDisk>` share one failure state: after a failed sync through
+/// one clone, writes fail through all of them.
 #[derive(Debug, Default)]
 pub struct RealDisk {
     poison: Arc<Poison>,

@@ -1,8 +1,9 @@
 //! Buffers random writes to a large file in small pages. The pages use the memory that was reserved for whole parts.
 //!
 //! Initially, a file reserves memory for a whole part when it first writes to that part, because most files are written
-//! from the start to the end. A program that writes in random places would use the whole budget after a few writes, and
-//! the file would be stored again and again. Instead, the file keeps its reservations, and uses them for small pages:
+//! from the start to the end. A program that writes in random places would exhaust the process's memory budget after a
+//! few writes. Each time, the file would have to be committed to the store to free memory. To avoid this, the file
+//! keeps its reservations, and uses them for small pages:
 //!
 //! ```text
 //!   reservations   ████████ ████████ ████████ ████████      of one part each

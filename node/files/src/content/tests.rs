@@ -93,7 +93,8 @@ async fn a_part_that_is_sent_while_the_file_is_emptied_releases_its_memory() {
     assert_eq!((buffer.used_bytes(), store.uploads()), (0, 0));
 }
 
-/// A budget of eight parts holds many small writes as pages. With whole parts, every eighth write would force a commit.
+/// Small writes are buffered as pages, which are smaller than parts, so many of them fit into a budget of eight parts.
+/// If each write occupied a whole part, every eighth write would force a commit.
 #[tokio::test]
 async fn writes_in_many_places_are_stored_together() {
     const PARTS: u64 = 64;

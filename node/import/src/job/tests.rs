@@ -60,7 +60,7 @@ impl World {
             here: self.here.get(key).cloned().into_iter().collect(),
         };
         let mut keys: Vec<KeyState> = keys.into_iter().filter(is_in_page).map(state).collect();
-        // Return the keys that exist only here, one at a time.
+        // A page contains at most one local-only key. Further ones are returned in later pages, through `here_next`.
         if let Some(here_after) = here_after {
             keys.retain(|key| key.source.is_empty() && key.key.as_str() > here_after);
         }
@@ -90,8 +90,8 @@ impl World {
         }
     }
 
-    /// Runs until the machine ends or `is_enough` returns true. If failures are enabled, the machine is also restarted
-    /// at random. Returns false after `EFFECTS_MAX` effects.
+    /// Runs a `Job` until it ends or `is_enough` returns true. If failures are enabled, the job is also restarted at
+    /// random. Returns false after `EFFECTS_MAX` effects.
     fn run(&mut self, is_enough: impl Fn(&World, &ImportProgress) -> bool) -> bool {
         let mut job = Job::new(self.saved.clone());
         let mut effects = job.step(self.now_ms, self.link.as_ref(), Event::Woke);

@@ -10,7 +10,8 @@ fn source(id: &str, modified_ms: u64, etag: Option<&str>) -> SourceVersion {
     SourceVersion { id, modified_ms, etag: etag.map(str::to_owned), size: 10 }
 }
 
-/// Pads an id to the length that other stores use, so that the import keeps it.
+/// Pads a version id to the length that other stores use. The import preserves such an id, but would not preserve a
+/// short one.
 fn long(id: &str) -> String {
     format!("{id:.>32}")
 }

@@ -70,7 +70,8 @@ enum Copied {
 }
 
 impl Copied {
-    /// When the row was last written. Returns zero for kinds of rows whose stamps later writes do not have to exceed.
+    /// When the row was last written. Later local writes must get a greater stamp. Returns zero for the kinds of rows
+    /// to which this requirement does not apply.
     fn stamped(&self) -> Timestamp {
         match self {
             Self::Version { row, .. } => row.stamp.timestamp,
@@ -97,8 +98,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     ) -> Result<Response, MachineError> {
         let known = copy_row(self.view)?;
         let row = match known {
-            // An unfinished copy continues if the new command gives the same reason. If the partition is incomplete,
-            // the copy continues whatever the reason is.
+            // An unfinished copy continues if the new command gives the same reason. If the partition is incomplete (it
+            // serves no requests, because rows may be missing), the copy continues whatever the reason is.
             Some(row) if !again && !row.is_done() && (row.reason == reason || row.is_incomplete()) => row,
             Some(row) if row.began >= began => row,
             _ => {
@@ -293,8 +294,10 @@ impl<P: Plant> Apply<'_, '_, P> {
                 Ok(())
             }
             Copied::Superseded { place, superseding, row } => {
-                // Skip the row if the local stable-data time has passed the write that superseded it. In that case this
-                // datacenter has already reclaimed the row, or has it in its own reclaim queue.
+                // The row is a superseded version that waits to be reclaimed. Skip it if the superseding write is
+                // stamped at or below the local stable-data time, up to which all datacenters have every write and its
+                // bytes. In that case this datacenter has already reclaimed the version, or has it in its own reclaim
+                // queue.
                 let is_due = superseding.timestamp > queries::stable(self.view)?.data;
                 if is_due && self.view.get(&place)?.is_none() {
                     self.view.put(place.to_vec(), row);

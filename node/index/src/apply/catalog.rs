@@ -157,8 +157,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(keys::bucket_name(row.id, &row.name), Vec::new());
         if incoming.row.id != row.id {
             // The incoming row belongs to an earlier bucket of this name, which may never have been the current row
-            // here. Record its id too, so that this bucket is known to be deleted and its write freezes are recognized
-            // as permanent.
+            // here. Record the id of that earlier bucket too, so that it is known to be deleted and its write freezes
+            // are recognized as permanent.
             self.view.put(keys::bucket_name(incoming.row.id, &row.name), Vec::new());
         }
         self.view.put(keys::bucket(&row.name), outcome.merged.to_record());

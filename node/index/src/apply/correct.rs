@@ -1,7 +1,8 @@
 //! Replaces rows that a comparison with another datacenter has found wrong or damaged.
 //!
-//! A correction is merged like a log entry, with two exceptions. It replaces a row with the same stamp, because both
-//! describe the same write. It also overwrites a row that can't be decoded.
+//! A correction is merged like a log entry, with two exceptions. It replaces a stored row that has the same stamp: the
+//! correction and that row describe the same write, so they must be equal. It also overwrites a row that can't be
+//! decoded.
 //!
 //! Invariants:
 //! - A newer row is never replaced by an older one. A damaged newer row is rebuilt if a log still has its write.
@@ -75,8 +76,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                 let newest = newest_kept(self.view, self.datacenter(), (bucket, key), &right);
                 right = newest.ok().flatten().unwrap_or(right);
                 may_leave_tombstone = right.kind == VersionKind::Tombstone;
-                // Err on the high side. A tombstone count that is too high costs a look-up; one that is too low hides a
-                // tombstone.
+                // The damaged row may already be counted as a tombstone, but count it again to be safe. Writes look for
+                // tombstones only while the count is above zero. A count that is too high therefore costs a look-up,
+                // but one that is too low can make a write miss a tombstone.
                 self.state.tombstones += u64::from(may_leave_tombstone);
                 self.view.delete(place.to_vec());
                 self.view.delete(keys::tombstone(place));
@@ -92,8 +94,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                 self.write_version(place.to_vec(), &right, Some(&known))?;
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) => {
-                // The stamps differ, so one datacenter has missed a write. Advance the cursors of the correct row past
-                // the local row, so that the merge does not record a conflict.
+                // The stamps differ, so one datacenter has missed a write. A row's cursors show which log entries its
+                // writer had applied. Advance the cursors of the correct row so that they include the entry of the
+                // local row. The merge then does not treat the two writes as concurrent, and records no conflict.
                 right.cursors.advance(known.stamp.datacenter, known.origin);
                 self.place_whole(bucket, key, right, Some(*known))?;
             }

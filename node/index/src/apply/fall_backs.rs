@@ -29,8 +29,9 @@ impl Operation {
         }
     }
 
-    /// Returns an object to its old name, because its new one was lost with its datacenter. Changes nothing if the old
-    /// name was written since.
+    /// Undoes the rename of an object. This is needed when the renaming datacenter was lost, and the other datacenters
+    /// have received the removal of the old name but not the new name. Changes nothing if the old name was written
+    /// since.
     pub fn restore_old_name(RemovedName { bucket, key, version, .. }: RemovedName) -> Self {
         let lost = end_of_loan(version);
         let to = ReclaimName { superseding: lost, bucket, key: key.clone(), superseded: Superseded::Version(version) };

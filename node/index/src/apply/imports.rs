@@ -55,8 +55,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !row_meets(&existing, condition) {
             return Ok(Outcome::PreconditionFailed);
         }
-        // The import must not restore the version, so the tombstone has to be kept. That happens only if it has an
-        // `Original`. A version that a client wrote here has none, so its tombstone gets an empty one.
+        // The import must not restore the version, so the tombstone has to be kept even after every member has it. Only
+        // tombstones that have an `Original` are kept that long. A version that a client wrote here has none, so its
+        // tombstone gets an empty one.
         let original = existing.original.clone().unwrap_or_default();
         let attributes = existing.body().map(|body| body.attributes_now());
         let now_unix_ms = stamp.timestamp.unix_ms();
@@ -117,8 +118,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !marker || version != VersionId::Null {
             return Ok(Outcome::PreconditionFailed);
         }
-        // As in a fall-back, the tombstone's stamp is directly above the marker's. So a write that is newer than the
-        // marker but has not arrived yet still wins.
+        // The tombstone is built like the row that replaces a lost version: its stamp is directly above the marker's.
+        // So a write that is newer than the marker but has not arrived yet still wins.
         let row = replacement(&existing, None);
         let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
         self.append_log(stamp, mutation.encode());

@@ -2,10 +2,10 @@
 //! separately until every member has them.
 //!
 //! A tombstone is released (deleted) once every member has it. The module `stable` finds such tombstones with a pass
-//! over the logs. That pass would miss a tombstone whose entry was removed early, or that arrived with copied rows. So
-//! these tombstones get a marker row, and the pass also processes the markers. A member that still needed the removed
-//! entries must copy the partition instead. The copy then contains every tombstone that this member has not applied
-//! (trim-the-released).
+//! over the logs. That pass would miss a tombstone whose entry was removed early, or that arrived in a copy of the
+//! partition and so has no entry here. So these tombstones get a marker row, and the pass also processes the markers. A
+//! member that still needed the removed entries must copy the partition instead. Because the tombstones were kept, the
+//! copy contains every tombstone that this member has not applied (trim-the-released).
 //!
 //! Invariants: if an entry is removed before it is released, the same write set marks its tombstone; a command removes
 //! a bounded number of entries.

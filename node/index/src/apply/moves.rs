@@ -70,7 +70,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
             return Ok(Outcome::LoanDecided(decided.into()));
         }
-        // A loan at or below the horizon that has no decision counts as not taken, so it must not be taken now.
+        // The horizon is the partition's cutoff for old writes (horizon-before-sweep). A loan that is stamped at or
+        // below it and has no decision counts as not taken, so it must not be taken now.
         if name.lent.timestamp <= self.horizon {
             return Ok(Outcome::TookTooLong);
         }
@@ -205,14 +206,17 @@ impl<P: Plant> Apply<'_, '_, P> {
     /// Removes up to `limit` rows of old moves: loan decisions, and the marks that `put_moved` wrote. Returns their
     /// number.
     ///
-    /// The marks protect moved chunks from a search for unused needles. A search that began before a move has either
-    /// seen the chunks under the old key, or finds the mark. A search stops when the horizon has passed its start time,
-    /// so no search needs a mark that is older than the horizon.
+    /// A mark (`MovedRow`) records that the chunks of a version have moved to another key. It keeps the search for
+    /// unused needles from deleting these chunks. A search that began before the move either has seen the chunks under
+    /// the old key, or finds the mark. A search stops when the horizon has passed its start time, so no search needs a
+    /// mark that is older than the horizon.
     ///
     /// Another datacenter may have overwritten the old version before it learned of the rename. When that write
-    /// arrives, the old version may be in the reclaim queue under a stamp later than the mark's. All such writes have
-    /// arrived by the time the mark first becomes due. So if the queue is not empty at that time, the mark is renewed
-    /// once. It then stays until the rows that are in the queue now have been reclaimed.
+    /// arrives, the old version may be in the reclaim queue under a stamp later than the mark's. Without the mark,
+    /// reclaiming that version would delete the moved chunks. A mark becomes due for removal only after `settled` has
+    /// passed it, so all such writes have arrived by then. If the queue is not empty at that time, the mark is kept and
+    /// gets a new timestamp. This happens only once. The mark then stays until the rows that were in the queue at that
+    /// time have been reclaimed.
     pub(super) fn forget_moves(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let OldMoves { marks_end, decisions_end } = OldMoves::read(self.view, settled)?;
         let marks = queries::collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {

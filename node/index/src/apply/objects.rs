@@ -1,4 +1,5 @@
-//! Applies puts, deletes and changes of annotations. Each writes an object version to its row and to the log.
+//! Applies puts, deletes and changes of annotations (the tags and locks of an existing version). Each of these
+//! operations writes an object version to its row and to the log.
 //!
 //! Invariants: a condition is checked against the current object in the same apply that changes it; a mutation enters
 //! the log exactly when its row is written.
@@ -173,8 +174,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 }
             }
             // The version is not here, but it may still arrive from another datacenter. So write a tombstone that wins
-            // against it. That is not needed if the version's stamp is in the future or the bucket has no versions,
-            // because then no such version can exist.
+            // against it. No tombstone is needed if the version's stamp is later than the stamp of this delete, or if
+            // the bucket has no versions. In both cases no such version can exist.
             None => {
                 let is_possible = match version {
                     VersionId::Null => false,

@@ -1,6 +1,6 @@
 //! Removes reclaim queue rows whose bytes are deleted, and log entries that every member has applied. Also maintains
-//! the horizon. New rows may not refer to needles that are older than the horizon, so such a needle can be deleted if
-//! no row refers to it now.
+//! the horizon, which is a committed time of the partition. New rows may not refer to needles that are older than the
+//! horizon, so such a needle can be deleted if no row refers to it now.
 //!
 //! Invariants: nothing is removed above the committed stable times (reclaim-after-all-members, trim-the-released); a
 //! log keeps its last entry; one command removes a bounded number of entries; the horizon only rises.
@@ -48,8 +48,9 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     /// Whether any of these new chunks is at or below the horizon, so that its needles may have been deleted
-    /// (horizon-before-sweep). It is enough to check one stamp for each run of chunks, because all needles of a run are
-    /// on the same side of every horizon.
+    /// (horizon-before-sweep). A `ChunkRef` may name a run of several needles, but has only one stamp. Checking that
+    /// stamp is enough: horizons lie at multiples of `HORIZON_STEP`, and the stamps of a run never span such a
+    /// multiple. So either all needles of a run are at or below the horizon, or none is.
     pub(super) fn is_behind_horizon(&self, chunks: &[ChunkRef]) -> bool {
         let has_horizon = self.horizon > Timestamp::ZERO && !self.plant.has(Planted::HorizonIgnored);
         has_horizon && chunks.iter().any(|chunk| chunk.stamp <= self.horizon)

@@ -2,9 +2,9 @@
 //! concurrency-without-clocks). This data is tombstones, and the cursors that rows keep to detect concurrent writes.
 //!
 //! The logs determine which rows are due for release. Log entries are in stamp order, so one pass over each origin's
-//! log finds every row once, and writes need no extra bookkeeping. Superseded rows need no pass: they are sorted by
-//! stamp, and `queries::reclaimable` reads them up to the stable-data time. This module removes no bytes and no log
-//! entries: `reclaim` does.
+//! log finds every row once, and writes need no extra bookkeeping. The rows of superseded versions need no such pass,
+//! because they are sorted by stamp. `queries::reclaimable` reads them up to the stable-data time, the time up to which
+//! the bytes of all writes have been replicated. This module removes no bytes and no log entries: `reclaim` does.
 //!
 //! Invariants: nothing is released above the committed stable times; a row that was changed again is released only by
 //! the entry of its latest change; one command releases a bounded number of rows.
@@ -196,7 +196,8 @@ fn target(entry: &LogEntry) -> Target {
             Target::Lost { bucket, key, stamp: row.stamp }
         }
         Ok(Mutation::Moved { bucket, key, row, .. }) => Target::Lost { bucket, key, stamp: row.stamp },
-        // Versions with their own ids are kept, and later annotations are joined to them.
+        // Nothing is released for a version with its own id. Its row is kept, and later annotations, such as tags, are
+        // merged into that row.
         Ok(
             Mutation::Object { mode: VersionMode::Versioned | VersionMode::At(_), .. }
             | Mutation::Imported { mode: VersionMode::Versioned | VersionMode::At(_), .. }

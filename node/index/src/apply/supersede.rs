@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - The losing row is kept whole in the reclaim queue, under the stamp that superseded it (reclaim-after-all-members).
-//!   This holds even if the row was never current here, because a newer one arrived first. The reason is that the key
-//!   falls back to it if the winner's bytes are lost with their datacenter.
+//!   This also applies to a row that arrived after a newer one, and so was never current here. If the winner's bytes
+//!   are lost with their datacenter, the key reverts to the losing row. This is called a fall-back.
 //! - Each loser of concurrent writes is recorded as a conflict (concurrency-without-clocks).
 //! - A part of a multipart upload moves either to the queue or to an object, never to both.
 
@@ -67,9 +67,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             let row = ConflictRow::Object { bucket, key: key.clone(), winner, loser, lost };
             self.record_conflict(bucket, key.as_str(), &row)?;
         }
-        // The loser is queued under the greater of the two stamps. Usually that is the winner's, but an imported row
-        // can lose to an older write (import-yields). The stable time may already have passed that write. Under that
-        // write's stamp, the loser could then be reclaimed at once.
+        // The loser is queued under the greater of the two stamps. Usually that is the winner's stamp. But an imported
+        // row can lose to an older write (import-yields), and the stable time may already be past the stamp of that
+        // older write. If the loser were queued under that stamp, it could be reclaimed at once.
         let superseding = winner.stamp.max(loser.stamp);
         self.queue_version(superseding, &winner.kind, bucket, key, loser);
         Ok(())

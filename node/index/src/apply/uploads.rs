@@ -79,8 +79,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         let row = keys::part(bucket, key, upload, number);
         let replaced: Option<Part> = queries::read(self.view, &row)?;
         self.part_replaced(bucket, &row, replaced.as_ref().map(|part| part.size), Some(part.size))?;
-        // Queue the replaced part only if its chunks differ. A request that is applied twice has the same chunks, which
-        // are still in use (retry-under-request-id).
+        // Put the replaced part into the reclaim queue only if its chunks differ from those of the new part. If a
+        // request is applied twice, both parts have the same chunks, and these are still in use
+        // (retry-under-request-id).
         if let Some(replaced) = replaced.filter(|replaced| replaced.chunks != part.chunks) {
             self.queue_part(stamp, bucket, key, upload, number, replaced);
         }
@@ -153,8 +154,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::Aborted)
     }
 
-    /// Ends the uploads whose parts make up `body`. Their Complete succeeded, but this datacenter lost its log entry
-    /// and is now restoring it.
+    /// Ends the uploads whose parts make up `body`. This is called when this datacenter has lost the log entry of a
+    /// successful Complete, and restores that entry from another datacenter. The rows of the upload still exist here,
+    /// but its parts now belong to the object.
     pub(super) fn end_completed_uploads(
         &mut self,
         stamp: Stamp,

@@ -96,8 +96,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if replaced != version.1 && self.is_counted(row)? {
             replace(&mut self.usage_of(bucket)?.versions, replaced, version.1);
         }
-        // The initial count adds a key's current object when it passes the row key of the null version, which sorts
-        // before the key's other rows.
+        // The initial count adds the current object of a key when it reaches the position of the key's null version,
+        // which sorts before the key's other rows. So that position decides whether the current object is counted yet.
         if current.0 != current.1 && self.is_counted(&keys::object_null(bucket, key))? {
             replace(&mut self.usage_of(bucket)?.objects, current.0, current.1);
         }

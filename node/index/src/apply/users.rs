@@ -1,6 +1,6 @@
 //! Creates, changes and deletes users and groups in the catalog.
 //!
-//! Gateways check permissions.
+//! This module does not check permissions. The gateways check them before they propose a change.
 //!
 //! Invariants:
 //! - Names and access keys contain no NUL, because they are parts of row keys.
@@ -83,8 +83,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             UserChange::ResealAccessKey { access_key, from, to } => match row.access_keys.get_mut(&access_key) {
                 Some(Register { value: Some(key), changed }) if key.secret_key == from => {
                     key.secret_key = to;
-                    // Resealing only re-encrypts the secret. Give it a stamp directly above that of the replaced value.
-                    // A concurrent change of the access key in another datacenter then has a later stamp, and wins.
+                    // Resealing only re-encrypts the secret, so the new value gets a stamp directly above the stamp of
+                    // the old value. A concurrent change of the access key in another datacenter then has a later
+                    // stamp, and wins.
                     *changed = Stamp::new(changed.timestamp.next(), stamp.datacenter);
                     Ok(())
                 }

@@ -6,8 +6,9 @@
 //! - Each attempt to delete a bucket or move its home holds its own freeze. The bucket is frozen until all are lifted.
 //! - Of two homes, the one that the catalog set later wins, in whatever order they arrive.
 //! - One raft entry lifts an attempt's freeze and sets the new home, so no mutation is applied in between.
-//! - A held freeze is marked as open until it is lifted or the bucket is known to be deleted. So a search for abandoned
-//!   freezes does not have to read the permanent freezes of deleted buckets.
+//! - A frozen bucket also has a separate marker row, which marks its freeze as *open*. The marker is removed when all
+//!   freezes are lifted or the bucket is known to be deleted. A search for abandoned freezes uses the markers, so it
+//!   does not have to read the permanent freezes of deleted buckets.
 
 use meridian_types::{BucketId, Plant, Planted};
 

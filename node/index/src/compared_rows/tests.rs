@@ -53,7 +53,8 @@ fn a_settled_tombstone_counts_as_nothing_and_its_absence_is_no_evidence() {
     // While the tombstone exists, it shows that the object was deleted.
     assert_eq!(compare((object(9, 1), &settled), (tombstone(11), &settled)), winner(tombstone(11)));
     assert_eq!(compare((object(13, 1), &settled), (Stored::Nothing, &settled)), winner(object(13, 1)));
-    // The other datacenter has settled a delete that has not arrived here.
+    // The other datacenter may have applied a delete and already removed its tombstone, while the delete has not
+    // arrived here yet.
     let behind = at([20, 11], 5);
     assert_eq!(compare((object(9, 1), &behind), (Stored::Nothing, &settled)), Verdict::InFlight);
 }

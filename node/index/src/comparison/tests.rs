@@ -48,7 +48,7 @@ enum Act {
         from: usize,
         entries: usize,
     },
-    /// Releases the rows that all datacenters have.
+    /// Advances the stable times to what all datacenters have applied, so that older tombstones are removed.
     Settle,
 }
 

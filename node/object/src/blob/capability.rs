@@ -12,9 +12,9 @@
 //!
 //! New cookies use the current version of the cluster key. Clients store fids for ever, so cookies of older versions
 //! stay valid, even after the version is retired. A token is valid for some minutes, even if its key version is
-//! replaced meanwhile. Neither a cookie nor a token names its key version. A node that may be missing a key version
-//! therefore can't distinguish a forged fid from one of that version. It reports `Unavailable` instead of rejecting the
-//! fid.
+//! replaced meanwhile. Neither a cookie nor a token names its key version. So if a node is missing a key version, a fid
+//! that was assigned under that version looks like a forged fid. While a node may be missing a version, it therefore
+//! reports `Unavailable` instead of rejecting a fid that it can't verify.
 //!
 //! Invariants: reading and writing both need a valid cookie, and the cookie can't be computed without the cluster key.
 //! A fid beyond the end of its row is invalid. MACs are compared in constant time.

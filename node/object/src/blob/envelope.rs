@@ -4,9 +4,9 @@
 //!    0  magic     "Mb"
 //!    2  version   u8   1
 //!    3  zero
-//!    4  head      u16  bytes of the head: the data starts there
-//!    6  name      u8   bytes of the name
-//!    7  type      u8   bytes of the media type
+//!    4  head      u16  length of the head in bytes: the data starts at this offset
+//!    6  name      u8   length of the name in bytes
+//!    7  type      u8   length of the media type in bytes
 //!    8  modified  u64  Unix time in ms
 //!   16  expires   u64  Unix time in ms; 0: never
 //!   24  checksum  u64  CRC-64/NVME of the data: its entity tag

@@ -1,4 +1,5 @@
-//! Writes a blob: its head and its body as one needle, appended to the volume that its fid names.
+//! Writes a blob. Its head (a header with its name, content type and other metadata) and its body form one needle. The
+//! needle is appended to the volume that the blob's id (fid) names.
 //!
 //! Invariants: nothing is appended before the whole body has arrived and its digest matches. A write to a fid that
 //! already stores different bytes fails. Repeating a write with the same bytes succeeds.
@@ -34,7 +35,7 @@ pub struct PutBlob {
     pub content_type: String,
     /// The modification time. The default is the current time.
     pub modified_unix_ms: Option<u64>,
-    /// The blob's time to live. If absent, the time to live that its fid was assigned with applies.
+    /// The blob's time to live. The default is the time to live that was requested when the fid was assigned.
     pub ttl_ms: Option<u64>,
     pub body: ByteStream,
     /// Size of the body, if it was announced.

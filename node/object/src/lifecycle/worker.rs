@@ -37,8 +37,9 @@ const PAGE_PAUSE: Duration = Duration::from_millis(20);
 const ROUNDS_IN_DAY: u32 = 24;
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// The lower bound of the grace period in which another datacenter may expire its own versions first. The grace period
-/// is normally one day; this bound matters for the short days of tests.
+/// The minimum grace period. A version that another datacenter wrote is removed here only when it is overdue by the
+/// grace period, so that the other datacenter can remove it first. The grace period is normally one day. The minimum
+/// matters only in tests, which use shorter days.
 const GRACE_MIN: Duration = Duration::from_secs(60);
 
 /// Parses the lifecycle document of a bucket; disabled rules are omitted.

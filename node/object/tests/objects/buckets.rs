@@ -69,8 +69,8 @@ async fn a_failed_bucket_deletion_ends_all_its_write_freezes() {
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("kept").await;
     let id = stack.objects.head_bucket(&name).await.unwrap().id;
-    // The bucket never becomes empty in the other datacenter, although none of its objects are in transit to this
-    // datacenter.
+    // Another datacenter keeps reporting that the bucket is not empty, although no log entries are pending here. It is
+    // treated as lagging, so the deletion times out.
     *stack.elsewhere.reports.lock() = vec![elsewhere(true), elsewhere(false)];
     let outcome = stack.objects.delete_bucket(&name).await;
     assert!(matches!(outcome, Err(ObjectError::Unavailable { .. })), "{outcome:?}");

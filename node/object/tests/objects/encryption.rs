@@ -55,7 +55,8 @@ fn refusal<T>(result: Result<T, ObjectError>) -> &'static str {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_range_of_an_encrypted_object_is_readable() {
     let directory = tempdir().unwrap();
-    // The budget fits only one encrypted chunk. This checks that a chunk does not wait for memory that it holds itself.
+    // The memory budget has room for only one encrypted chunk. This checks that a transfer does not deadlock by waiting
+    // for memory that it has already reserved for the same chunk.
     let settings = Settings { chunk_budget_bytes: 2 * CHUNK_SIZE_MAX, ..Settings::default() };
     let stack = Stack::start_with(directory.path(), settings, 1).await;
     let budget = stack.objects.transfer_memory_free_bytes();

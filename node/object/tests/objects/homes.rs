@@ -126,7 +126,8 @@ async fn a_bucket_is_created_with_its_home_or_not_created() {
     assert!(matches!(stack.objects.head_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
     *stack.elsewhere.unreachable.lock() = false;
     *stack.elsewhere.reports.lock() = vec![report(true)];
-    // The agreement runs on another task, but its stamps must still reach the request's causal token.
+    // The datacenters' agreement on the home is run by another task than the request. The request's causal token must
+    // still include the stamps that this task commits.
     let trace = RequestTrace::new(Ack::Local);
     let created = stack.objects.traced(&trace).create_bucket(&name, settings(), "owner").await;
     let bucket = created.unwrap().bucket;

@@ -1,4 +1,4 @@
-//! Finds out which members a group has committed, and deletes the local replica when this node is no longer a member.
+//! Queries a group's committed membership, and deletes the local replica when this node is no longer a member.
 //!
 //! Invariants: rows are deleted only if, after the replica has stopped, the leader confirms with a quorum that this
 //! node is not a member. The rows that the node needs to vote safely after it rejoins are kept.

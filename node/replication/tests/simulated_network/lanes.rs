@@ -3,7 +3,7 @@
 //!
 //! Checked here: each datacenter acknowledges every write at once, whatever the links do (C8); after the links are
 //! repaired, every datacenter shows for each key the acknowledged write with the greatest stamp (C2, C3), has a local
-//! copy of its bytes (C6), and lists the same conflicts. docs/rules.md defines these checks. The same seed gives the
+//! copy of its bytes, and lists the same conflicts. docs/rules.md defines these checks. The same seed gives the
 //! same plan, the same responses and the same winning writes.
 
 use std::collections::BTreeMap;
@@ -55,7 +55,8 @@ struct Trace {
     conflicts: Vec<Vec<(String, Option<String>)>>,
 }
 
-/// The greatest acknowledged stamp of a key, with the operation number and the object size if that write was a put.
+/// The winning write of a key: the greatest stamp that was acknowledged for it. If that write was a put, the second
+/// field contains its operation number and the object size.
 type Winner = (Stamp, Option<(u64, usize)>);
 
 /// The state shared by the simulated hosts and the loop that advances the simulation.
@@ -244,7 +245,8 @@ impl Shared {
         tokio::join!(operate, self.watch(index, &datacenter, plan));
         self.settle(index, &datacenter, plan).await;
         self.settled.fetch_add(1, Ordering::Relaxed);
-        // Each datacenter shows the conflicts of all datacenters, so all must have recorded theirs.
+        // A conflict listing includes the conflicts that the other datacenters have recorded. So wait until all
+        // datacenters have received all writes.
         until(|| self.settled.load(Ordering::Relaxed) == NAMES.len()).await;
         self.note_conflicts(index, &datacenter).await;
         self.noted.fetch_add(1, Ordering::Relaxed);

@@ -5,8 +5,8 @@
 //! readers find some files in the old directory and some in the new one. After an error the files that were moved stay
 //! moved, and the client can repeat the request.
 //!
-//! Invariants: a move does not delete a file that was changed after the copy; the size of a page and the number of
-//! concurrent copies are limited.
+//! Invariants: a move does not delete a file that was changed after the copy; the number of keys in one page of a
+//! directory listing and the number of concurrent copies are limited.
 
 use axum::body::Body;
 use axum::http::{StatusCode, Uri};

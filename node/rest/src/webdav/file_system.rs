@@ -36,7 +36,8 @@ pub(super) struct DavFiles {
     client: Client,
     buffer: WriteBuffer,
     cache: ReadCache,
-    /// The destination of a MOVE or a COPY, if the library must not delete it first.
+    /// The destination of a MOVE or a COPY, and the file kind of the source. It is set only if the library must be
+    /// prevented from deleting the destination before the transfer (see `prepare_transfer`).
     kept: Option<(DavPath, FileKind)>,
 }
 

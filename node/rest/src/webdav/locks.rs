@@ -1,7 +1,7 @@
 //! WebDAV locks, in the memory of this node.
 //!
-//! The library checks locks but never expires them, so a file would stay locked after its client has failed. Here each
-//! lock expires, and only users who may write a file can lock it.
+//! The `dav_server` library checks locks but never expires them, so a file would stay locked after its client has
+//! failed. Here each lock expires, and only users who may write a file can lock it.
 //!
 //! Invariants: a lock expires at most `TIME_MAX` after it was acquired or refreshed; there are at most `LOCKS_MAX`
 //! locks.

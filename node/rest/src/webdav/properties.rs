@@ -30,8 +30,8 @@ impl Property {
 #[derive(Clone)]
 pub(super) struct Properties(pub FileTree);
 
-/// The name of the object that stores the properties of `path`. If `path` is a directory, the suffix keeps this object
-/// apart from the directory that holds the properties of its files.
+/// The name of the object that stores the properties of `path`. If `path` is a directory, the properties of its files
+/// are stored below `PATH/`. Without the suffix, this object would have the same name as that directory of properties.
 fn document(path: &str) -> String {
     format!("{path}.properties")
 }

@@ -1,7 +1,7 @@
 //! Authorises a request. The module `authentication` has already verified its signature.
 //!
-//! Invariants: the XML body of a signed request is read only after the signature is verified. The XML body of an
-//! anonymous request is read only if the request may be allowed.
+//! Invariants: the XML body of a signed request is read only after the signature is verified. An anonymous request is
+//! checked once before its XML body is read. If it would be denied whatever the body contains, the body is not read.
 
 use futures::FutureExt;
 use http::request::Parts;

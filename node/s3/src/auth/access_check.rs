@@ -98,7 +98,8 @@ impl AccessCheck {
         let allowed = match self.guard.check(request, path, &context).await {
             Ok(_) => true,
             Err(refusal) if *refusal.code() == S3ErrorCode::AccessDenied => false,
-            // S3 refuses access to another account's bucket policy with 405, so this is a denial too.
+            // S3 responds with 405 to a request for the policy of another account's bucket. This counts as a denial
+            // too.
             Err(refusal) if *refusal.code() == S3ErrorCode::MethodNotAllowed => false,
             Err(refusal) => return Err(invalid("bucket", refusal.message().unwrap_or_default())),
         };

@@ -52,7 +52,8 @@ impl Authentication {
     /// Verifies the signature of a request, if it has one, and stores the sender in the context. If the request's body
     /// consists of signed chunks, returns the verifier for these chunks.
     ///
-    /// # Errors `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, `AccessDenied` for an expired URL or an unsigned
+    /// # Errors
+    /// `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, `AccessDenied` for an expired URL or an unsigned
     /// header, `SlowDown`, and the errors of `KeyHolder`.
     pub async fn verify(&self, parts: &mut Parts, context: &RequestContext) -> S3Result<Option<ChunkVerifier>> {
         let Some(signature) = Signature::of(parts)? else { return Ok(None) };

@@ -29,7 +29,8 @@ pub trait CredentialsProvider: Send + Sync + 'static {
     /// Returns the principal of a request that is signed with session credentials. This does not check whether the
     /// long-lived access key that created the session still exists; `key_holder::session_principal` does that.
     ///
-    /// # Errors `SessionError`. A provider that does not support sessions always returns `Invalid`.
+    /// # Errors
+    /// `SessionError`. A provider that does not support sessions always returns `Invalid`.
     async fn session(&self, _access_key: &str, _token: &str) -> Result<Principal, SessionError> {
         Err(SessionError::Invalid)
     }

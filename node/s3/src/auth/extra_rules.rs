@@ -13,9 +13,10 @@ use crate::protocol::operation::Operation;
 /// The root element of the CreateBucket request body.
 pub(crate) const BUCKET_CREATION: &str = "CreateBucketConfiguration";
 
-/// Returns the additional actions that a write needs because of its headers. The guard requires these actions from the
-/// users of an account, because their policies list actions one by one. It does not require them from accounts
-/// themselves or from anonymous callers. In a bucket's ACL, the write permission covers all of these actions.
+/// Returns the additional actions that a write needs because of its headers. The access check (`auth::guard`) requires
+/// these actions only if the caller is a user that belongs to an account, because the policies of such users list
+/// actions one by one. It does not require them if the caller is the account itself (like the root user in AWS) or is
+/// anonymous. In a bucket's ACL, the write permission covers all of these actions.
 pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec<Rule> {
     if !matches!(
         operation,

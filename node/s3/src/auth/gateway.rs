@@ -94,10 +94,12 @@ pub(crate) fn owner(principal: &Principal) -> dto::Owner {
     dto::Owner { id: Some(principal.owner().to_owned()), display_name: Some(principal.identity.display_name.clone()) }
 }
 
-/// Returns the catalog row of a bucket. The guard has already checked the request's permissions; the row that it read
-/// is reused if it is for the same bucket. `expected_owner` is the owner that the client requires, if any.
+/// Returns the catalog row of a bucket. `Guard` has already checked the request's permissions, and has read a bucket
+/// row to do so. That row is reused if it is for the same bucket. `expected_owner` is the owner that the client
+/// requires, if any.
 ///
-/// # Errors `NoSuchBucket`; `AccessDenied` if the bucket's owner is not `expected_owner`.
+/// # Errors
+/// `NoSuchBucket`; `AccessDenied` if the bucket's owner is not `expected_owner`.
 pub(crate) async fn authorized_bucket(
     objects: &Objects,
     extensions: &Extensions,

@@ -121,7 +121,8 @@ impl Guard {
     /// the catalog. The client identifies these writes with a token in `AFTER_HEADER`. This runs before the request is
     /// authorised.
     ///
-    /// # Errors `InvalidArgument` for an invalid token, `ServiceUnavailable` if the writes do not arrive before the
+    /// # Errors
+    /// `InvalidArgument` for an invalid token, `ServiceUnavailable` if the writes do not arrive before the
     /// timeout.
     pub async fn await_session(&self, headers: &HeaderMap, context: &RequestContext) -> S3Result<()> {
         let Some(token) = headers.get(AFTER_HEADER) else { return Ok(()) };
@@ -186,7 +187,8 @@ impl Guard {
     /// Checks an anonymous request before its XML body is read, so that it can be refused early. If the decision may
     /// depend on the body, the request passes, and `check` decides after the body has been read.
     ///
-    /// # Errors The same errors as `check`.
+    /// # Errors
+    /// The same errors as `check`.
     pub async fn check_unread(
         &self,
         request: PolicyRequest<'_>,
@@ -286,8 +288,8 @@ impl Guard {
             true => self.begun(request, row, key).boxed().await,
             false => None,
         };
-        // A request that continues a multipart upload does not repeat the headers that began the upload. If it was
-        // denied above, check it again with the condition keys of those headers.
+        // A policy may have conditions on the headers of CreateMultipartUpload, which later requests of the upload do
+        // not repeat. If such a request was denied above, check it again with the condition keys of these headers.
         let continues = begun.as_ref().filter(|_| !is_allowed).is_some_and(|begun| {
             let mut keys = keys.clone();
             add_keys_of_upload(begun, &row.owner, &mut keys);
@@ -452,7 +454,8 @@ impl Guard {
 
     /// Returns the indexes of the objects in a DeleteObjects request that the caller may not delete.
     ///
-    /// # Errors `MalformedXML` if the body can't be parsed. Such a body must not reach s3s: if s3s accepted it, the
+    /// # Errors
+    /// `MalformedXML` if the body can't be parsed. Such a body must not reach s3s: if s3s accepted it, the
     /// objects would be deleted without a permission check.
     async fn denied_deletes(
         &self,
@@ -507,7 +510,8 @@ impl Guard {
         if decide(Caller::User(user), question, target) { Ok(()) } else { Err(access_denied()) }
     }
 
-    /// # Errors `AccessDenied` when one of the caller's policies can't be parsed.
+    /// # Errors
+    /// `AccessDenied` when one of the caller's policies can't be parsed.
     pub fn caller(&self, principal: Option<&Principal>) -> S3Result<Option<UserCaller>> {
         let Some(principal) = principal else { return Ok(None) };
         let identity = &principal.identity;

@@ -65,7 +65,8 @@ pub(crate) fn key_of(encryption: Option<&Encryption>) -> Option<&str> {
 
 /// The KMS key of a new object, from its request's headers or its bucket's default.
 ///
-/// # Errors `InternalError` if the bucket's default encryption can't be read.
+/// # Errors
+/// `InternalError` if the bucket's default encryption can't be read.
 pub(crate) fn key_of_new(headers: &HeaderMap, row: &BucketRow) -> S3Result<Option<String>> {
     let requested = Sse { takes_customer_keys: true }.requested_encryption(headers);
     let key_id = match requested.ok() {

@@ -1,8 +1,8 @@
 //! Headers in the query of a presigned URL. Client libraries put headers such as the object's content type into the
 //! query, so that the user of the URL does not have to send them.
 //!
-//! Invariants: only parameters that a verified signature covers are used; a header of the request takes precedence over
-//! the query only if the signature covers that header.
+//! Invariants: only parameters that a verified signature covers are used. If a name occurs both as a query parameter
+//! and as an HTTP header, the header is used only if the signature covers it. Otherwise the parameter is used.
 
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
@@ -44,7 +44,8 @@ const OTHERS: [&str; 11] = [
 /// Adds the headers in the query of a presigned URL to the request. `is_signed` returns whether the signature covers a
 /// header of the request.
 ///
-/// # Errors `InvalidArgument` for a parameter whose value is not a valid header value.
+/// # Errors
+/// `InvalidArgument` for a parameter whose value is not a valid header value.
 pub(crate) fn take_query_headers(parts: &mut Parts, is_signed: impl Fn(&str) -> bool) -> S3Result<()> {
     let mut taken: Vec<(HeaderName, HeaderValue)> = Vec::new();
     for pair in parts.uri.query().unwrap_or_default().split('&') {

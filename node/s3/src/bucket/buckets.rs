@@ -198,7 +198,8 @@ fn replica_code(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Repli
 /// Parses the home of a new bucket from a header such as `x-meridian-home: dc-b`. The datacenter must be a member of
 /// the cluster. The bucket has no home if the header is missing or its value is `none`.
 ///
-/// # Errors `InvalidArgument` for an unknown datacenter. The message lists the valid names.
+/// # Errors
+/// `InvalidArgument` for an unknown datacenter. The message lists the valid names.
 fn requested_home(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<DatacenterId>> {
     let Some(value) = headers.get(HOME_HEADER) else { return Ok(None) };
     let name = value.to_str().map_err(|_| invalid_argument(HOME_HEADER, "must be the name of a datacenter"))?;
@@ -209,7 +210,8 @@ fn requested_home(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Dat
 /// returned to clients. The valid names are the cluster's datacenters, AWS's regions, and the region that the client
 /// has signed this request for.
 ///
-/// # Errors `InvalidLocationConstraint` for any other name.
+/// # Errors
+/// `InvalidLocationConstraint` for any other name.
 fn region_named(objects: &Objects, headers: &HeaderMap, constraint: &str) -> S3Result<Option<DatacenterName>> {
     let constraint = match constraint {
         "" => return Ok(None),

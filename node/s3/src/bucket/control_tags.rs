@@ -2,8 +2,8 @@
 //! there, and not through S3's own API.
 //!
 //! Clients prepend the account id to the endpoint's host name, so the account id looks like the bucket name of a
-//! virtual-hosted request. These requests are therefore recognised by the header `x-amz-account-id`. No other S3
-//! Control operation is supported.
+//! virtual-hosted request. The host name therefore does not identify an S3 Control request, and the header
+//! `x-amz-account-id` is used instead. No other S3 Control operation is supported.
 //!
 //! Invariants: the signature is verified and the permissions are checked before anything is read or written.
 //!
@@ -60,7 +60,8 @@ pub(crate) fn tagged_bucket(parts: &Parts) -> Option<String> {
 impl ControlTags {
     /// ListTagsForResource, TagResource, UntagResource.
     ///
-    /// # Errors The errors of the signature check and of `Guard::check`; `MethodNotAllowed`, `MalformedXML`,
+    /// # Errors
+    /// The errors of the signature check and of `Guard::check`; `MethodNotAllowed`, `MalformedXML`,
     /// `InvalidTag`.
     pub async fn respond(
         &self,

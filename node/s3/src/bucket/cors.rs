@@ -97,7 +97,8 @@ pub(crate) async fn rules_of(objects: &Objects, bucket: &str) -> Option<dto::COR
 
 /// The response to a preflight.
 ///
-/// # Errors `BadRequest` without an origin or a method, `NoSuchBucket`, `AccessForbidden` when no rule allows the
+/// # Errors
+/// `BadRequest` without an origin or a method, `NoSuchBucket`, `AccessForbidden` when no rule allows the
 /// request.
 pub(crate) async fn preflight(
     objects: &Objects,

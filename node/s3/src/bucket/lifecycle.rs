@@ -1,8 +1,8 @@
 //! Stores and returns lifecycle configurations. They are validated as in S3. A rule without an id gets a generated one.
 //!
 //! In the S3 API, the minimum object size for transitions is in a header, not in the XML document. The value is stored
-//! as an XML comment before the document, unless it has S3's default value. It must be returned, because clients poll
-//! until a response contains the value that they have set.
+//! as an XML comment before the document, unless it has S3's default value. Responses must include the value, because
+//! clients poll until they read the value that they have set.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLifecycleConfiguration.html>
 

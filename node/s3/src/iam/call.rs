@@ -110,7 +110,8 @@ impl Call<'_> {
 
     /// Like `named`, for a user. Returns the caller's own row if the form has no `UserName`.
     ///
-    /// # Errors The same errors as `named`.
+    /// # Errors
+    /// The same errors as `named`.
     pub async fn named_or_self(&self, action: &str) -> Result<UserRow, IamError> {
         if self.form.text("UserName").is_some() {
             return self.named(MemberKind::User, action).await;

@@ -41,7 +41,8 @@ impl Form {
         self.0.get(name).map(String::as_str)
     }
 
-    /// # Errors `ValidationError` if the field is missing.
+    /// # Errors
+    /// `ValidationError` if the field is missing.
     pub fn required(&self, name: &str) -> Result<&str, IamError> {
         self.text(name).ok_or_else(|| IamError::invalid(name, "must not be null"))
     }

@@ -13,7 +13,8 @@ impl Call<'_> {
 
     /// Creates a user, group, role or managed policy in the caller's account, as the form describes it.
     ///
-    /// # Errors `ValidationError`, `AccessDenied`, `EntityAlreadyExists`; `NotImplemented` if the form sets a
+    /// # Errors
+    /// `ValidationError`, `AccessDenied`, `EntityAlreadyExists`; `NotImplemented` if the form sets a
     /// permissions boundary, because Meridian would not enforce it.
     pub async fn create(
         &self,

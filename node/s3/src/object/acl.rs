@@ -13,10 +13,11 @@ use crate::protocol::version_ids::{plain_read, version_id};
 use crate::protocol::wire_values::object_key;
 
 impl Gateway {
-    /// Adds the owner and the ACL to the attributes of a new object. Also refuses a retention date that is not in the
-    /// future, and the unsupported event hold headers.
+    /// Adds the owner and the ACL to the attributes of a new object. Also refuses the request if its retention date is
+    /// not in the future, or if it has an `x-amz-object-lock-event-hold` header, which is not supported.
     ///
-    /// # Errors The errors of `check_future` and `written_access`; `NotImplemented` for an event hold header.
+    /// # Errors
+    /// The errors of `check_future` and `written_access`; `NotImplemented` for an event hold header.
     pub(crate) async fn with_access(
         &self,
         extensions: &http::Extensions,

@@ -1,8 +1,8 @@
 //! The fast path for ordinary ("plain") GETs and PUTs of objects. It bypasses the library s3s, whose generic parsing of
 //! requests and writing of responses costs more than the transfer of a small object.
 //!
-//! A request with a header or parameter that changes its meaning is left to s3s. This is decided before any data is
-//! read or written.
+//! A request is left to s3s if it has a header or parameter that changes the meaning of the request, such as `Range` or
+//! `versionId`. This is decided before any data is read or written.
 //!
 //! Invariants: the response is the one that s3s would write, with the same status, headers and bytes. For GETs, a test
 //! in `tests/tests/s3_objects.rs` compares the two paths.

@@ -1,4 +1,5 @@
-//! The parts of a signature in a request's head: the scheme, its location, and the token of a session.
+//! Reads from a request's head which signature scheme it uses, whether the signature is in a header or in the query,
+//! and the session token of temporary credentials.
 //!
 //! This module verifies nothing: see `auth::authentication`.
 

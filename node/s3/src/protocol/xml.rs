@@ -69,7 +69,7 @@ impl Xml {
         self.element(name, |xml| xml.push_text(text));
     }
 
-    /// An element for a text, if there is one.
+    /// Writes an element that contains `text`. Writes nothing if `text` is `None`.
     pub fn optional(&mut self, name: &str, text: Option<&str>) {
         if let Some(text) = text {
             self.text(name, text);

@@ -152,9 +152,9 @@ impl Admission {
         Operation::of(&parts.method, resource, parts.uri.query().unwrap_or_default())
     }
 
-    /// Reads a body that is needed to verify the request's signature, as in IAM, STS and S3 Control. The sender is
-    /// known only afterwards. Memory in the shared XML budget is reserved only once the body is complete, so that slow
-    /// clients hold none of it.
+    /// Reads the body of an IAM, STS or S3 Control request. The body is needed to verify the signature, so it is read
+    /// before the sender is authenticated. Memory in the shared XML budget is reserved only once the body is complete,
+    /// so that slow clients hold none of it.
     ///
     /// # Errors
     /// The error response.
@@ -268,8 +268,9 @@ fn is_percent_encoded(path: &str) -> bool {
     path.match_indices('%').all(|(at, _)| is_hex(path.get(at + 1..at + 3)))
 }
 
-/// Whether a parameter's name has an escape for a character that needs none. s3s would decode such a name, while the
-/// checks in this crate would miss it. A client could then hide `versionId` or `X-Amz-SignedHeaders` from them.
+/// Whether the name of a query parameter percent-encodes a character that needs no encoding, such as a letter. s3s
+/// would decode such a name, while the checks in this crate would miss it. A client could then hide `versionId` or
+/// `X-Amz-SignedHeaders` from them.
 fn is_disguised(name: &str) -> bool {
     let is_needless = |digits: &str| {
         let byte = u8::from_str_radix(digits, 16);

@@ -179,7 +179,7 @@ fn headers_for_s3s(headers: &HeaderMap) -> HeaderMap {
     read
 }
 
-/// Converts the response that s3s wrote for a request that it could not parse back into an error.
+/// If s3s can't parse a request, it writes an error response. This function converts that response to an `S3Error`.
 fn failure_of(response: &Response<Body>) -> S3Error {
     let document = response.body().bytes().unwrap_or_default();
     let (mut code, mut message) = (String::new(), None);

@@ -66,7 +66,8 @@ impl Responder {
 
 /// Waits for the response until its operation has run for `interval`.
 ///
-/// # Errors Returns the pending response if it is not ready by then.
+/// # Errors
+/// Returns the pending response if it is not ready by then.
 async fn in_time(
     mut response: Pending,
     context: &RequestContext,

@@ -143,8 +143,8 @@ impl Responder {
         };
         let is_forwarded = outcome.as_ref().is_ok_and(|it| it.extensions().get::<Forwarded>().is_some());
         let mut response = outcome.unwrap_or_else(|failure| error_response(&failure, &method, uri.path(), context));
-        // The response to a forwarded request already has these headers. They are kept, because they contain the
-        // request id that the other datacenter has logged.
+        // The response to a forwarded request already has the ids, the bucket headers and the causal token. These
+        // headers are kept, because they contain the request id that the other datacenter has logged.
         if !is_forwarded {
             add_ids(response.headers_mut(), context);
             if let Some(objects) = self.objects() {
@@ -413,8 +413,9 @@ impl Responder {
         (is_read && came_here && is_in_session).then(|| parts.clone())
     }
 
-    /// Forwards a read to the datacenter whose writes did not arrive here within the time limit
-    /// (session-waits-for-token). `None` if that is not possible.
+    /// Forwards a read whose causal token names writes that did not arrive here within the time limit
+    /// (session-waits-for-token). The read goes to the datacenter that made these writes. Returns `None` if the read
+    /// can't be forwarded.
     async fn read_elsewhere(&self, parts: Parts, context: &RequestContext) -> Option<Response<Body>> {
         let (forward, to) = (self.forward.as_ref()?, context.behind()?);
         if !forward.is_other_member(to) || context.principal().is_none() {

@@ -479,7 +479,8 @@ async fn a_copy_that_takes_long_begins_its_response_and_ends_it_with_its_documen
         }
         assert_eq!(client.send(get("/photos/none")).await.status, 404, "the connection is not reusable");
     }
-    // A refused request never starts an early 200 response, so it gets its real status however long the decision takes.
+    // The server starts an early 200 response only after it has authorized the request. So a refused request gets its
+    // error status, even if the authorization takes long.
     let wrong = Signed { secret: "wrong", ..Signed::new("") };
     let refused = server.send(wrong.request("PUT", "/photos/copy", &[("x-amz-copy-source", "photos/none")])).await;
     assert_eq!((refused.status, refused.code()), (403, "SignatureDoesNotMatch"));

@@ -9,8 +9,9 @@ use serde::Serialize;
 
 const SYNCS: usize = 200;
 const LARGE_BYTES: usize = 4 << 20;
-/// The probe writes as many bytes as `large-put` does by default, so that the page cache grows equally for both. On a
-/// virtual machine whose host allocates memory on demand, that growth is the largest cost.
+/// The probe writes as many bytes as the `large-put` workload does by default, so that both grow the page cache by the
+/// same amount. This keeps them comparable: on a virtual machine whose host allocates memory on demand, growing the
+/// page cache is the largest cost of a write.
 const LARGE_WRITES: usize = 64;
 
 #[derive(Debug, Clone, Copy, Serialize)]

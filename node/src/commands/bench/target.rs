@@ -35,7 +35,8 @@ struct Hosted {
 }
 
 impl Target {
-    /// Opens the first target. With `--self-hosted`, it starts a temporary cluster.
+    /// Opens the main target, as opposed to the one of `--compare`. With `--self-hosted`, it starts a temporary
+    /// cluster.
     pub async fn open(connection: &ConnectionArgs, args: &BenchArgs) -> Result<Self> {
         let processes = args.server_pid.clone();
         if let Some(endpoint) = &args.s3_endpoint {

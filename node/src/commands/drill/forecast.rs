@@ -18,7 +18,7 @@ pub struct Forecast {
     pub state: String,
     /// Whether replication is in a critical state before the drill begins.
     pub is_degraded: bool,
-    /// An upper bound on the number of acknowledged writes that no other datacenter has completely.
+    /// An upper bound on the number of acknowledged writes that have no complete copy in another datacenter.
     pub writes_without_copy: u64,
     /// Bytes whose replica code requires no copy in another datacenter.
     pub unmirrored_bytes: u64,

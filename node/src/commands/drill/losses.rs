@@ -44,8 +44,8 @@ impl Saved {
     }
 }
 
-/// For each partition, the log position up to which every survivor has all writes completely. Only later writes can be
-/// lost.
+/// For each partition, the log position up to which every survivor has both the entries and the bytes of all writes.
+/// Only later writes can be lost.
 pub fn doubtful_from(positions: &[DrillPosition]) -> Vec<DrillPlace> {
     let mut least: BTreeMap<u16, (u32, u64)> = BTreeMap::new();
     for (partition, incarnation, sequence) in positions.iter().flat_map(|position| &position.whole) {

@@ -35,8 +35,8 @@ pub struct DrillReport {
 /// The result of the drill.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct DrillResult {
-    /// When the links were closed, by the datacenter's clock. Writes that would have been lost were acknowledged
-    /// earlier.
+    /// When the links were closed, by the clock of the disconnected datacenter. Only writes that were acknowledged
+    /// before this time count as losses.
     pub cut_at_ms: u64,
     /// When the links were opened, by the same clock.
     pub healed_at_ms: u64,

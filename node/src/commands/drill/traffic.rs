@@ -1,7 +1,7 @@
 //! Counts the requests of clients that a datacenter served and refused, from the `/metrics` of its nodes.
 //!
-//! Invariants: requests of operators and health checks do not count. If a node restarts, its counters begin at zero,
-//! and only the requests since the last sample are missed.
+//! Invariants: requests of operators and health checks do not count. If a node restarts, its counters begin at zero.
+//! Only the requests that it handled between the last sample and the restart are missing from the counts.
 
 use std::collections::BTreeMap;
 

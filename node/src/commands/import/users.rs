@@ -104,8 +104,8 @@ impl Creation<'_> {
             let key_path = format!("{path}/keys/{}", encode(&key.access_key));
             self.client.send::<Value>(Method::PUT, &key_path, Some(&json!({ "active": false }))).await?;
         }
-        // Attach the policies that deny something first, and stop if one fails. Without them, the other policies would
-        // allow more than they did in MinIO.
+        // First attach the policies that contain a Deny statement, and stop if one of them can't be attached. Without
+        // these policies, the user's other policies would allow more than they did in MinIO.
         let denies = |name: &String| self.iam.policies.get(name).is_some_and(|document| document.contains("\"Deny\""));
         let (denying, allowing): (Vec<&String>, Vec<&String>) = user.policies.iter().partition(|name| denies(name));
         for policy in denying {

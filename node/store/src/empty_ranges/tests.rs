@@ -1,5 +1,7 @@
-//! Compares scans with a model that has no ranges, and counts the deleted rows that scans step over. In tests a range
-//! is recorded after four such rows, and only a few ranges are kept, so that ranges are often recorded and evicted.
+//! Tests the cache of empty key ranges, which lets scans skip deleted rows. The tests compare the results of scans with
+//! a model that has no such cache, and count the deleted rows that scans step over. In tests a range is recorded as
+//! empty after a scan has stepped over four deleted rows, and only a few ranges are kept, so that ranges are often
+//! recorded and evicted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

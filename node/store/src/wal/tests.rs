@@ -146,8 +146,9 @@ fn a_flipped_bit_before_valid_records_prevents_opening() {
     let directory = tempfile::tempdir().unwrap();
     let path = closed_store(directory.path(), 6, 0);
     let log = fs::read(last_log(&path)).unwrap();
-    // The log ends with the marks of the last sync and of the close. A flipped bit in these marks loses no row, and is
-    // treated as a torn end. So the test skips them.
+    // Each sync writes a mark, a record that states how much of the log is already durable. The log ends with the marks
+    // of the last sync and of the close. A flipped bit in these marks loses no row, and is treated as a torn end. So
+    // the test skips them.
     let last = log.len() - 2 * (HEADER_LENGTH + BATCH_HEADER_LENGTH + 2 + MARK_LENGTH);
     for at in (0..last).step_by(997).chain([0, 4, 5, 6, 7, BLOCK_SIZE + 4, BLOCK_SIZE + 6, last - 1]) {
         let mut flipped = log.clone();

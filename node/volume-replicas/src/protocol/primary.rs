@@ -1,9 +1,9 @@
 //! The primary of a volume: decides which batches are sent, and what is committed.
 //!
-//! The primary first starts its session (see `Session`) on each secondary. The volume accepts appends only if all
-//! secondaries and the primary's own file end at the same offset; everything before that offset is then on all
-//! replicas, and so committed. Otherwise a batch was in flight when the previous session ended, and the volume has to
-//! be sealed.
+//! A session is one run of the primary's process (see `Session`). The primary first starts its session on each
+//! secondary. The volume accepts appends only if all secondaries and the primary's own file end at the same offset;
+//! everything before that offset is then on all replicas, and so committed. If the files end at different offsets, a
+//! batch was in flight when the previous session ended, and the volume has to be sealed.
 //!
 //! Invariants:
 //! - `committed` never exceeds the durable length of the primary or of any secondary. It is always the end offset of a

@@ -1,8 +1,9 @@
 //! Decides the final length of a volume that is being sealed (seal-keeps-acknowledged).
 //!
-//! Every replica first makes the new epoch durable and only then reports its length (`Report`). When all have responded
-//! or timed out, the final length is the smallest length that a complete replica has reported. The caller then makes
-//! the decision durable in the registry, and only then truncates the replicas to that length.
+//! A seal gives the volume a new epoch and sends a fence request to every replica. The replica makes the new epoch
+//! durable, so that it refuses appends of older epochs, and only then reports its length (`Report`). When all have
+//! responded or timed out, the final length is the smallest length that a complete replica has reported. The caller
+//! then makes the decision durable in the registry, and only then truncates the replicas to that length.
 //!
 //! Invariants:
 //! - Only a report of the seal's own epoch counts; a replica without its file, or with an unfinished copy, does not

@@ -70,7 +70,8 @@ pub enum Event {
     WriteFailed {
         reason: String,
     },
-    /// A seal's new epoch is durable here: the file refuses all further writes.
+    /// The volume is being sealed, and this replica has durably stored the new epoch of the seal. The file refuses all
+    /// further writes.
     Fenced {
         epoch: Epoch,
     },

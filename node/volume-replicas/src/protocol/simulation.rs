@@ -3,9 +3,9 @@
 //! byte-identical in the end.
 //!
 //! Each simulated byte is a unique number. Disks keep synced bytes, and randomly keep or lose the write in progress; a
-//! replica's committed length may decrease at a crash. Messages are delivered in any order, including those of earlier
-//! processes; the sender of a lost message notices it some time later. The simulator in `chaos/` runs the same cores
-//! with deliberate bugs, to show that such checks find them.
+//! replica's committed length may decrease at a crash. Messages are delivered in any order, even if their sender has
+//! crashed or restarted since. If a message is lost, its sender notices the loss some time later. The simulator in
+//! `chaos/` runs the same cores with deliberate bugs, to show that such checks find them.
 
 use meridian_types::{Epoch, NodeId};
 

@@ -88,8 +88,8 @@ async fn secondary_killed_during_an_append() {
 
 /// Kills the primary with needles in flight, and restarts it. The needles are durable on its disk, but it does not know
 /// whether the other replicas have them. `is_everywhere` decides whether they do: if it is false, the needles are
-/// removed from node `T`. Returns a timestamp that the primary was requested to close, but can't close while the
-/// outcome of these needles is unknown.
+/// removed from node `T`. Then calls `close_through` on the primary, and returns the timestamp that it passed. The
+/// primary can't close this timestamp while the outcome of these needles is unknown.
 async fn with_something_in_flight(cluster: &mut Cluster, is_everywhere: bool) -> meridian_types::Timestamp {
     cluster.nodes[&T].disk.stall(".data");
     let lost = appending(cluster.replicas(P), 50, 9000);

@@ -1,5 +1,5 @@
-//! Tests that a check finds every kind of damage, that the bytes of another copy repair it, and that it is gone after a
-//! restart.
+//! Tests that a check finds every kind of damage, that the bytes of another copy repair it, and that repaired damage
+//! does not reappear after a restart.
 
 use std::path::{Path, PathBuf};
 

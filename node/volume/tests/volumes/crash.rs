@@ -218,7 +218,7 @@ async fn data_reported_as_committed_at_startup_is_durable() {
         drop(set); // a kill: the page cache stays
         let shown = open(&inner, &clock).state(volume(1)).unwrap().committed;
         assert!(shown > 3000, "an intact needle was truncated");
-        inner.restore(seed); // the power fails only now: a mirror may have copied the committed bytes
+        inner.restore(seed); // a power cut must not lose the committed bytes: a mirror may have copied them
         let set = open(&inner, &clock);
         assert!(set.state(volume(1)).unwrap().committed >= shown, "seed {seed}");
         assert_reads(&set, 1, 2, 3000).await;

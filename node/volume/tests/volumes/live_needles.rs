@@ -1,5 +1,5 @@
-//! A volume and its mirror compute the same sums over their live needles. If one of them misses a delete, the sums show
-//! which range contains the needle.
+//! A volume and its mirror compute the same fingerprints (sums) over their live needles. There is one sum for each
+//! range of offsets. If one copy misses a delete, the sum that differs shows which range contains the deleted needle.
 
 use meridian_env::disk::SimulatedDisk;
 use meridian_types::NeedleKey;

@@ -43,7 +43,8 @@ async fn follow(from: &VolumeSet, to: &VolumeSet, piece: usize) {
         match to.mirror_append(volume(1), GENERATION, offset, bytes).await {
             Ok(end) if end > offset => (offset, attempts) = (end, 0),
             Ok(_) => piece = NEEDLE_SPAN_MAX as usize,
-            // The copy continued at a partly freed needle. The next read starts there, with a gap.
+            // The piece contained a deleted needle whose space was partly freed. The mirror has kept the needles before
+            // it. The next read starts at that needle, so the source returns a gap header in its place.
             Err(VolumeError::CorruptNeedle { .. }) => {
                 attempts += 1;
                 offset = to.state(volume(1)).unwrap().committed;

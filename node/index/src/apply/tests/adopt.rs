@@ -129,7 +129,7 @@ fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
     cut(&mut a, 1, heads.0);
     cut(&mut b, 2, heads.1);
     assert_eq!(a.rows_of(b'l').len(), 1, "the last entry must stay");
-    // b does not have the delete yet, so the stable time has not passed it, and a keeps the tombstone.
+    // `b` does not have the delete yet, so the stable time is still before the delete, and `a` keeps the tombstone.
     let through = a.cursor(2).applied_through;
     settle(&mut a, through);
     assert_eq!((a.rows_of(b'T').len(), queries::state(&a.kv).unwrap().tombstones), (1, 1));

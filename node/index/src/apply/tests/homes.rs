@@ -66,7 +66,8 @@ fn the_later_home_change_wins_in_any_order() {
 #[test]
 fn concurrent_moves_never_leave_two_homes() {
     let moves = [(attempt(1, 1), home(5, 1, Some(1))), (attempt(2, 1), home(6, 2, Some(2)))];
-    // Each member gets both write freezes before either change is committed, and settles them in its own order.
+    // Each datacenter gets both write freezes before either move is committed. It then applies the two `Settle`
+    // commands in its own order. Each command sets the home and lifts the freeze of one move.
     for orders in 0..4 {
         let mut members = [Group::new(1), Group::new(2)];
         for group in &mut members {

@@ -30,7 +30,7 @@ fn end(group: &mut Group, from: &str, version: Stamp, name: LoanName, is_taken: 
     group.propose(Operation::EndLoan { bucket: BUCKET, key: key(from), version, lent: name.lent, is_taken })
 }
 
-/// The chunks of the reclaim queue that would be deleted.
+/// Counts the chunks that would be deleted if the rows in the reclaim queue were reclaimed now.
 fn dead_chunks(group: &mut Group) -> usize {
     let all = group.greatest();
     group.apply(&Command::Stable(StableTimes { meta: all, data: all, ..StableTimes::default() }));
@@ -252,7 +252,8 @@ fn a_mark_stays_until_every_datacenter_knows_of_the_move() {
     old.apply(&Command::RaiseHorizon { to: behind });
     assert_eq!(drop_reclaimed(&mut old), 1);
     forget_settled(&mut old, version.timestamp);
-    // The other datacenter changes the old version, whose row returns to the queue.
+    // The other datacenter changes the tags of the old version. This puts the version's row into the reclaim queue
+    // again.
     other.propose(annotate("a", None, Change::Tags(vec![("k".to_owned(), "v".to_owned())])));
     old.pull(&other);
     assert_eq!((old.object("a"), dead_chunks(&mut old)), (None, 0));

@@ -44,7 +44,8 @@ fn reclaimed_rows_are_dropped_only_past_the_stable_data_time() {
     assert!(group.rows_of(b'q').is_empty());
 }
 
-/// The outcome of a request was forgotten, and its retry is applied as another write of the same chunks.
+/// A request is retried when the partition no longer remembers its outcome. The retry is therefore applied as a second
+/// write that refers to the same chunks.
 #[test]
 fn chunks_that_a_second_attempt_refers_to_are_live() {
     for mode in [VersionMode::Null, VersionMode::Versioned] {
@@ -63,7 +64,8 @@ fn chunks_that_a_second_attempt_refers_to_are_live() {
 }
 
 /// A put is applied twice and then overwritten. Its chunks must be queued with the version of the second attempt, not
-/// the first, because another datacenter may have both attempts but not yet the overwrite.
+/// the first. If they were queued with the first, they could be deleted as soon as every datacenter has the second
+/// attempt. A datacenter that has not received the overwrite yet would still need them.
 #[test]
 fn chunks_of_a_repeated_request_wait_for_the_successor_of_its_second_attempt() {
     let mut group = Group::new(1);
@@ -167,7 +169,8 @@ fn tombstones_move_out_of_the_way_of_listings() {
     for name in ["early", "late", "again"] {
         assert!(group.row(name).is_some_and(|row| row.kind == VersionKind::Tombstone), "{name}");
     }
-    // An object replaces a tombstone in either location, and a tombstone replaces a tombstone in the other location.
+    // A tombstone is stored either among the objects (`o`) or separately (`z`). A new object replaces a tombstone in
+    // either location. A new tombstone is stored separately, and replaces an older one among the objects.
     group.propose(delete("early"));
     group.propose(put("again", 2));
     assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (1, 2));

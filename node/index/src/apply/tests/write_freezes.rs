@@ -1,5 +1,6 @@
-//! Tests of write freezes that several attempts hold, and of finding the outcome of an attempt whose coordinator is
-//! gone (freeze-bucket-everywhere).
+//! Tests of write freezes (freeze-bucket-everywhere). An attempt is one try of a datacenter, the coordinator, to make a
+//! change that needs a frozen bucket, such as deleting the bucket or moving its home. The tests cover several attempts
+//! that freeze one bucket at once, and how the outcome of an attempt is found after its coordinator is gone.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -82,7 +83,7 @@ fn the_catalog_reports_the_outcome_of_an_attempt() {
         write_freeze(&mut catalog, id(0), attempt(1, number), true);
         assert_eq!(outcome(&catalog, id(0), number), WriteFreezeOutcome::Undecided);
     }
-    // The entry that commits a move also ends the attempt, and the outcome includes the home.
+    // The entry that moves the bucket's home also ends the attempt, and the outcome includes the new home.
     let change = SettingChange::Home(Some(dc(2)));
     let moved = under(id(0), attempt(1, 1), Operation::ChangeBucket { bucket: id(0), change });
     assert_eq!(catalog.propose(moved), Outcome::BucketUpdated);
@@ -194,8 +195,8 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     assert_eq!(look(&group), (0, 1));
     assert!(deleted.iter().all(|bucket| queries::is_frozen(&group.kv, *bucket).unwrap()), "the freezes must remain");
 
-    // Finding a single open write freeze among the permanent ones takes three reads: the count of open freezes, the
-    // freeze's mark and its row.
+    // The write freezes of deleted buckets are permanent, and no longer count as open. Finding a single open freeze
+    // among them takes three reads: the count of open freezes, its key in the index of open freezes, and its row.
     write_freeze(&mut group, BUCKET, attempt(2, 1), true);
     assert_eq!(look(&group), (1, 3));
     assert_eq!(group.propose(put("k", 1)), Outcome::Frozen);

@@ -184,7 +184,8 @@ pub struct Elsewhere {
     pub fetches: Mutex<Vec<(Fid, Range<u32>)>>,
     pub unreachable: Mutex<bool>,
     pub reports: Mutex<Vec<WriteFreezeReport>>,
-    /// Replaces `reports` after the next successful call of `write_freeze` has returned them.
+    /// If this is set, the next successful call of `write_freeze` still returns `reports`, and later calls return this
+    /// list instead.
     pub later_reports: Mutex<Option<Vec<WriteFreezeReport>>>,
     /// The calls of `write_freeze`, in order. Each has the bucket, and whether the step was `Raise`.
     pub write_freezes: Mutex<Vec<(BucketId, bool)>>,

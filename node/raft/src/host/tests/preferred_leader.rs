@@ -1,4 +1,5 @@
-//! Tests that leadership moves away from a node that stops, and back to the first voter.
+//! Tests that leadership moves away from a node that stops, and that it returns to the group's preferred leader. The
+//! tests also call the preferred leader the first voter, or the home.
 
 use std::time::Duration;
 
