@@ -29,7 +29,8 @@ run() {
         verdict="FAILED with status $status"
         echo "$name" >>"$work/failed"
     fi
-    echo $((SECONDS - began)) >"$seconds_of/$name"
+    # A test that failed may have ended early. Its time would put a long test into the lane of the short ones.
+    [ "$status" != 0 ] || echo $((SECONDS - began)) >"$seconds_of/$name"
     flock "$work" bash -c 'echo "== $1: $2 in $3 s"; cat "$4"' print "$name" "$verdict" $((SECONDS - began)) "$log"
 }
 export -f run

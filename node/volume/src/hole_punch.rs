@@ -60,8 +60,8 @@ impl HolePunch {
     /// `Disk`; `Failed` and `Unsealed` when the volume's file must not be changed.
     pub(crate) fn plan(volume: Arc<Volume>) -> Result<Self, VolumeError> {
         check_takes_holes(&volume)?;
-        // Skip the part of the volume that was moved to a packed file (see `packing`). Its space is freed by packing it
-        // again.
+        // Skip the part of the volume that was moved to a packed file (see `packing`). The space of deleted needles
+        // in that part is freed when the volume is packed again.
         let packed = volume.file.packed_through();
         let runs = deleted_runs(&volume)?.into_iter().filter(|run| run.start >= packed);
         let holes = runs.flat_map(holes_of).collect();
@@ -144,7 +144,8 @@ fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeE
     Ok(())
 }
 
-/// Syncs the file, so that it may be closed while it is idle, and measures its holes. Blocks.
+/// Syncs the file and measures its holes. Blocks. Without the sync, `OnDemandDisk` could not close the file when it is
+/// idle.
 fn finish(volume: &Volume) -> Result<(), VolumeError> {
     volume.data.sync_data().map_err(|error| volume.fail(&error))?;
     volume.measure()?;

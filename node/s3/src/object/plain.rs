@@ -13,12 +13,13 @@ mod get;
 pub(crate) mod put;
 
 /// Whether a request can bypass s3s. Its query must be absent or equal to `query`, the `x-id` parameter that AWS's
-/// libraries add. Each header must occur once, and be accepted by `is_common` or `is_plain`.
-fn is_plain(parts: &Parts, query: &str, is_plain: impl Fn(&str) -> bool) -> bool {
+/// libraries add. No header may be repeated. Each must be one that all clients send (`is_common`), or one that the
+/// caller allows for this operation (`is_allowed`).
+fn is_plain(parts: &Parts, query: &str, is_allowed: impl Fn(&str) -> bool) -> bool {
     let headers = &parts.headers;
     parts.uri.query().is_none_or(|it| it == query)
         && headers.len() == headers.keys_len()
-        && headers.keys().map(|name| name.as_str()).all(|name| is_common(name) || is_plain(name))
+        && headers.keys().map(|name| name.as_str()).all(|name| is_common(name) || is_allowed(name))
 }
 
 /// Headers that every client sends, and that do not change the response.
@@ -60,6 +61,6 @@ mod tests {
         for header in ["range", "if-match", "x-meridian-after", "origin", "date", "expect"] {
             assert!(!plain("/b/k", &[(header, "x")]), "{header}");
         }
-        assert!(!plain("/b/k", &[("accept", "a"), ("accept", "b")]), "a repeated header counts as plain");
+        assert!(!plain("/b/k", &[("accept", "a"), ("accept", "b")]), "a repeated header must not count as plain");
     }
 }
