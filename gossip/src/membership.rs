@@ -270,7 +270,7 @@ async fn keep(
         });
     }
     if let Err(error) = handle.shutdown().await {
-        warn!(%error, "gossip did not end cleanly");
+        warn!(%error, "gossip did not stop cleanly");
     }
 }
 

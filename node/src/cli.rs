@@ -66,10 +66,10 @@ pub enum Command {
     /// Show the repair of missing copies, pause it, or continue it.
     #[command(subcommand)]
     Repair(RepairCommand),
-    /// Run a whole cluster in one process, for trying out and development.
+    /// Run a whole cluster in one process, for evaluation and development.
     Dev(DevArgs),
     /// Show the nodes, partitions and volumes of a datacenter. Exit code 0, or 1 if it is not ready, volumes have too
-    /// few copies, or data is damaged.
+    /// few copies, data is damaged, or it is being rebuilt after losing its disks.
     Status,
     /// Check whether a node is ready, for health checks. Exit code 0 if it is, else 1 with the reason. Needs no keys.
     Ready,
@@ -184,8 +184,8 @@ pub enum NodeCommand {
     Add(NewNodeArgs),
     /// Remove a node. Its data moves to other nodes first; the command ends when nothing is left on it.
     Remove(RemoveNodeArgs),
-    /// Replace a node by a new one. If the old one does not run, it is given up as lost, and its data is copied from
-    /// other nodes and datacenters. If it runs, its data moves first, and then it is removed.
+    /// Replace a node with a new one. If the old one is down, it is treated as lost, and its data is copied from
+    /// other nodes and datacenters. If it is up, its data moves first, and then it is removed.
     Replace(ReplaceNodeArgs),
 }
 
@@ -248,7 +248,7 @@ pub struct ReplaceNodeArgs {
 pub enum RepairCommand {
     /// Show what is missing, what is being copied, and how long it takes.
     Status,
-    /// Start no further copies. Running copies are finished.
+    /// Stop starting new copies. Copies in progress run to completion.
     Pause,
     /// Continue after a pause.
     Resume,
@@ -287,7 +287,7 @@ pub enum VolumeCommand {
         volume: u32,
     },
     /// Read volumes again now, on all nodes of a datacenter, and repair what is damaged. Exit code 0, or 1 if something
-    /// stays damaged.
+    /// remains damaged.
     Verify(VerifyArgs),
 }
 
@@ -439,13 +439,13 @@ pub struct WaitArgs {
 /// Parses a duration such as `500ms`, `30s`, `2m` or `1h`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let number: u64 = text[..digits].parse().map_err(|_| format!("{text:?}: write a number and ms, s, m or h"))?;
+    let number: u64 = text[..digits].parse().map_err(|_| format!("{text:?}: expected a number with ms, s, m or h"))?;
     match &text[digits..] {
         "ms" => Ok(Duration::from_millis(number)),
         "s" | "" => Ok(Duration::from_secs(number)),
         "m" => Ok(Duration::from_secs(number.saturating_mul(60))),
         "h" => Ok(Duration::from_secs(number.saturating_mul(3600))),
-        unit => Err(format!("unknown unit {unit:?}: write ms, s, m or h")),
+        unit => Err(format!("unknown unit {unit:?}: use ms, s, m or h")),
     }
 }
 
@@ -457,21 +457,21 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 }
 
 pub fn parse_limit(text: &str) -> Result<usize, String> {
-    text.parse().ok().filter(|limit| *limit > 0).ok_or_else(|| "write a number above 0".to_owned())
+    text.parse().ok().filter(|limit| *limit > 0).ok_or_else(|| "must be a number above 0".to_owned())
 }
 
 /// Parses a size such as `1024`, `1KiB`, `4MiB`, `1GiB` or `2TiB`.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let number: u64 =
-        text[..digits].parse().map_err(|_| format!("{text:?}: write a number and KiB, MiB, GiB or TiB"))?;
+        text[..digits].parse().map_err(|_| format!("{text:?}: expected a number with KiB, MiB, GiB or TiB"))?;
     let shift = match &text[digits..] {
         "" | "B" => 0,
         "KiB" | "K" | "k" => 10,
         "MiB" | "M" => 20,
         "GiB" | "G" => 30,
         "TiB" | "T" => 40,
-        unit => return Err(format!("unknown unit {unit:?}: write KiB, MiB, GiB or TiB")),
+        unit => return Err(format!("unknown unit {unit:?}: use KiB, MiB, GiB or TiB")),
     };
     number.checked_mul(1 << shift).ok_or_else(|| format!("{text:?} is too large"))
 }

@@ -24,7 +24,7 @@ pub enum DatacenterCommand {
 
 #[derive(Debug, Clone, Args)]
 pub struct AddDatacenterArgs {
-    /// The name of the new datacenter, such as dc-d. No datacenter of the cluster may have it.
+    /// The name of the new datacenter, such as dc-d. It must be unique in the cluster.
     pub name: String,
     /// Number of nodes. They are named NAME-1, NAME-2 and so on.
     #[arg(long, default_value_t = 1)]
@@ -78,7 +78,7 @@ pub struct ForgetDatacenterArgs {
     /// Confirm that the datacenter will never return. Its identity is never accepted again.
     #[arg(long, required_unless_present = "dry_run")]
     pub lost: bool,
-    /// The file for the list of lost writes, in lines of JSON; with several datacenters, the directory for their files.
+    /// The file for the list of lost writes, as JSON Lines; with several datacenters, the directory for their files.
     /// Default: NAME-lost.jsonl.
     #[arg(long, value_name = "F")]
     pub report: Option<PathBuf>,

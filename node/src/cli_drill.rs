@@ -18,13 +18,13 @@ pub struct DrillArgs {
     /// How long it is cut off, such as 30s or 10m. Ctrl-C ends the drill earlier.
     #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = parse_length)]
     pub length: Duration,
-    /// Cut off nothing, and show what would happen.
+    /// Change nothing, and show what would happen.
     #[arg(long)]
     pub dry_run: bool,
     /// The directory for the report.
     #[arg(long, value_name = "D", default_value = ".")]
     pub dir: PathBuf,
-    /// Begin although replication is behind or a datacenter can't be reached.
+    /// Start even if replication is behind or a datacenter can't be reached.
     #[arg(long)]
     pub force: bool,
 }
@@ -32,8 +32,8 @@ pub struct DrillArgs {
 fn parse_length(text: &str) -> Result<Duration, String> {
     let length = parse_duration(text)?;
     match length {
-        Duration::ZERO => Err("write a time above 0".to_owned()),
-        _ if length >= DRILL_MAX => Err("a drill lasts less than 24h".to_owned()),
+        Duration::ZERO => Err("must be a duration above 0".to_owned()),
+        _ if length >= DRILL_MAX => Err("a drill must be shorter than 24h".to_owned()),
         _ => Ok(length),
     }
 }

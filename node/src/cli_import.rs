@@ -13,7 +13,7 @@ pub enum ImportCommand {
     /// Create the buckets of another store here with their settings, and begin to copy their objects. Clients can use
     /// the buckets here from then on.
     Start(StartArgs),
-    /// Show how far imports are, and what failed.
+    /// Show the progress of imports, and what failed.
     Status {
         /// The name of an import. Default: all.
         name: Option<String>,
@@ -30,7 +30,7 @@ pub enum ImportCommand {
         /// Delete the versions here that were deleted in the other store, even if there are unusually many.
         #[arg(long)]
         accept_deletes: bool,
-        /// The most bytes per second for each bucket, such as 100MiB. 0 is no limit.
+        /// Maximum bytes per second for each bucket, such as 100MiB. 0 means no limit.
         #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         bandwidth: Option<u64>,
     },
@@ -97,7 +97,7 @@ pub struct StartArgs {
     pub name: String,
     #[command(flatten)]
     pub source: SourceArgs,
-    /// The most bytes per second for each bucket, such as 100MiB. Default: no limit.
+    /// Maximum bytes per second for each bucket, such as 100MiB. Default: no limit.
     #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "0", hide_default_value = true)]
     pub bandwidth: u64,
     /// Copy clients' writes back to the other store, so that you can return to it.

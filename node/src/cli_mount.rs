@@ -40,7 +40,7 @@ pub struct MountArgs {
     /// Large files are stored in parts of this size. A file has at most 10,000 parts.
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u64).range(5..=1024))]
     pub part_mib: u64,
-    /// How long a request is repeated while no node responds. Then the operation fails with an I/O error.
+    /// How long a request is retried while no node responds. Then the operation fails with an I/O error.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
     pub retry_for: Duration,
     /// The owner of files that have no stored owner. Default: the user who mounts.
@@ -52,10 +52,10 @@ pub struct MountArgs {
     /// The umask for files that have no stored permissions, in octal.
     #[arg(long, value_name = "MASK", default_value = "022", value_parser = parse_octal)]
     pub umask: u32,
-    /// Let other users than the one who mounts use the files, as far as their permissions allow it.
+    /// Allow other users to access the files, subject to file permissions.
     #[arg(long)]
     pub allow_other: bool,
-    /// Allow no changes.
+    /// Mount read-only.
     #[arg(long)]
     pub read_only: bool,
     /// Do not run programs from the mount.
@@ -68,7 +68,7 @@ pub struct MountArgs {
 
 fn parse_octal(text: &str) -> Result<u32, String> {
     let mask = u32::from_str_radix(text, 8).ok().filter(|mask| *mask <= 0o777);
-    mask.ok_or_else(|| format!("{text:?}: write octal digits, such as 022"))
+    mask.ok_or_else(|| format!("{text:?}: expected octal digits, such as 022"))
 }
 
 /// Converts the command line of a mount helper, `mount.meridian SOURCE DIR [-sfnv] [-o OPTIONS]`, to that of

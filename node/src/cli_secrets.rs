@@ -24,7 +24,7 @@ pub enum RotateCommand {
     ClusterKey {
         #[command(flatten)]
         args: RotateArgs,
-        /// Make no new key. Remove the oldest one instead, once nothing is encrypted under it.
+        /// Do not create a new key. Remove the oldest one instead, once nothing is encrypted under it.
         #[arg(long)]
         retire: bool,
         /// With `--retire`: do not wait until the temporary credentials of the old key expire. They become invalid.
@@ -50,7 +50,7 @@ pub enum RotateCommand {
         /// Replace the CA too. Nodes trust both until `--retire`.
         #[arg(long, conflicts_with = "without")]
         new_ca: bool,
-        /// Trust only the present CA from now on.
+        /// Trust only the current CA from now on.
         #[arg(long, conflicts_with = "without")]
         retire: bool,
         /// How long the certificates are valid.

@@ -19,11 +19,11 @@ pub enum UserCommand {
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Set {
         name: String,
-        /// The most bytes that its buckets may store, such as 100GiB, or `none`. Old versions and unfinished uploads
+        /// Maximum bytes that its buckets may store, such as 100GiB, or `none`. Old versions and unfinished uploads
         /// count too.
         #[arg(long, value_name = "SIZE|none", group = "change", value_parser = parse_size_limit)]
         quota: Option<Limit>,
-        /// The most objects that its buckets may store, or `none`. Old versions count too.
+        /// Maximum number of objects that its buckets may store, or `none`. Old versions count too.
         #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
         quota_objects: Option<Limit>,
     },
@@ -65,7 +65,7 @@ fn parse_age_limit(text: &str) -> Result<Limit, String> {
 }
 
 fn parse_number_limit(text: &str) -> Result<Limit, String> {
-    let number = || text.parse().map_err(|_| format!("{text:?}: write a number, or none"));
+    let number = || text.parse().map_err(|_| format!("{text:?}: expected a number or none"));
     if text == "none" { Ok(Limit(None)) } else { number().map(|number| Limit(Some(number))) }
 }
 
@@ -186,7 +186,7 @@ pub enum BucketCommand {
         #[command(subcommand)]
         command: EventsCommand,
     },
-    /// Change a bucket. Objects that exist already stay as they are.
+    /// Change a bucket. Existing objects are not changed.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Set {
         name: String,
@@ -200,11 +200,11 @@ pub enum BucketCommand {
         /// reachable.
         #[arg(long, value_name = "DATACENTER|none", group = "change")]
         home: Option<String>,
-        /// The most bytes that the bucket may store, such as 100GiB, or `none`. Old versions and unfinished uploads
+        /// Maximum bytes that the bucket may store, such as 100GiB, or `none`. Old versions and unfinished uploads
         /// count too.
         #[arg(long, value_name = "SIZE|none", group = "change", value_parser = parse_size_limit)]
         quota: Option<Limit>,
-        /// The most objects that the bucket may store, or `none`. Old versions count too.
+        /// Maximum number of objects that the bucket may store, or `none`. Old versions count too.
         #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
         quota_objects: Option<Limit>,
         /// The time span of the newest writes that may be lost with a datacenter, such as 30s, or `none`. While all

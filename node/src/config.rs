@@ -524,8 +524,8 @@ impl NodeConfig {
         if file.version != CONFIG_VERSION {
             return Err(field(
                 "version",
-                format!("is {}, this program knows {CONFIG_VERSION}", file.version),
-                "run the version of meridian that wrote it, or write it anew with `meridian init`",
+                format!("is {}, but this program supports {CONFIG_VERSION}", file.version),
+                "run the version of meridian that wrote it, or recreate it with `meridian init`",
             ));
         }
         let cluster =
@@ -675,7 +675,7 @@ fn check_datacenters(sections: &[DatacenterSection]) -> Result<Vec<Datacenter>, 
         let id = DatacenterId::new(section.id).map_err(|e| field(&at, format!("{e}"), "give it an id in 1..=254"))?;
         let name: DatacenterName = section.name.parse().map_err(|e| field(&at, format!("{e}"), "rename it"))?;
         if !ids.insert(id) || !names.insert(section.name.clone()) {
-            return Err(field(&at, "its id or name stands twice", "give each datacenter its own"));
+            return Err(field(&at, "its id or name is used twice", "give each datacenter its own"));
         }
         if section.nodes.is_empty() {
             return Err(field(&at, "has no node", "add a [[datacenter.node]]"));
@@ -686,7 +686,7 @@ fn check_datacenters(sections: &[DatacenterSection]) -> Result<Vec<Datacenter>, 
             let at = format!("node {:?}", node.name);
             let name: NodeName = node.name.parse().map_err(|e| field(&at, format!("{e}"), "rename it"))?;
             if node.id == 0 || !node_ids.insert(node.id) || !names.insert(node.name.clone()) {
-                return Err(field(&at, "its id or name stands twice, or its id is 0", "give each node its own"));
+                return Err(field(&at, "its id or name is used twice, or its id is 0", "give each node its own"));
             }
             for address in [&node.s3, &node.rest, &node.grpc, &node.bulk] {
                 if let Some(other) = sockets.insert(address.clone(), node.name.clone()) {

@@ -69,7 +69,7 @@ pub fn missing_for_metadata(room: Room) -> Option<&'static str> {
     match room {
         Room::Metadata => None,
         Room::DeletesOnly => Some("its disk is full: it accepts only deletes; delete objects or make room"),
-        Room::Nothing => Some("its disk is full: even deletes wait until there is room; make some"),
+        Room::Nothing => Some("its disk is full: even deletes wait until there is room; free some space"),
     }
 }
 

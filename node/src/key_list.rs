@@ -73,7 +73,7 @@ impl KeyList {
         };
         let list: Self = toml::from_str(&text).map_err(|error| refused(located(&text, &error)))?;
         if list.version != LIST_VERSION {
-            bail!(refused(format!("version is {}, this program knows {LIST_VERSION}", list.version)));
+            bail!(refused(format!("version is {}, but this program supports {LIST_VERSION}", list.version)));
         }
         if let Some(odd) = list.keys.iter().find(|key| key.versions == 0 || check_id(&key.id).is_err()) {
             bail!(refused(format!("key {:?} has no version or an invalid id", odd.id)));

@@ -198,7 +198,7 @@ async fn new_certificates_are_loaded_without_a_restart_unless_invalid() -> Resul
     write_identity(&directory, &old_certificate, &other_key)?;
     let failed = "meridian_tls_reloads_total{outcome=\"failed\"}";
     wait_until("the bad key being seen", DEADLINE, async || metric(&cluster, failed).await > Some(0.0)).await?;
-    assert!(cluster.log("dc-a").contains("a changed certificate is of no use"));
+    assert!(cluster.log("dc-a").contains("a changed certificate is unusable"));
     assert_eq!(shown_certificate(&at, &cluster_ca)?, first);
     let taken = "meridian_tls_reloads_total{outcome=\"ok\"}";
     let before = metric(&cluster, taken).await;

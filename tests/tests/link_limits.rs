@@ -158,6 +158,6 @@ async fn a_node_stops_immediately_despite_pending_long_polls() -> Result<()> {
     let took = began.elapsed();
     println!("stopped in {took:?}");
     ensure!(took <= STOP_MAX, "stopping the node took {took:?}");
-    ensure!(!cluster.log("dc-a").contains("did not end in time"), "{}", cluster.log("dc-a"));
+    ensure!(!cluster.log("dc-a").contains("did not finish in time"), "{}", cluster.log("dc-a"));
     Ok(())
 }

@@ -242,6 +242,6 @@ async fn parts_that_only_this_datacenter_stores_are_not_within_a_budget() -> Res
     );
     let completed = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[], complete).await?;
     let text = completed.text();
-    ensure!(!completed.status.is_success() && text.contains("keeps no copy elsewhere"), "{} {text}", completed.status);
+    ensure!(!completed.status.is_success() && text.contains("with no remote copy"), "{} {text}", completed.status);
     Ok(())
 }

@@ -188,7 +188,7 @@ async fn restart_from_the_last(cluster: &mut Cluster) -> Result<Value> {
     ensure!(!running.status.success() && error(&running).contains("in use"), "{}", error(&running));
     cluster.kill("dc-a-1")?;
     let incomplete = restart(cluster, LOST[0], &[])?;
-    ensure!(error(&incomplete).contains("dc-a-3 would be left"), "{}", error(&incomplete));
+    ensure!(error(&incomplete).contains("dc-a-3 would also remain"), "{}", error(&incomplete));
     let trial = report(&restart(cluster, &lost, &["--dry-run", "--json"])?)?;
     ensure!(trial["dry_run"] == true && trial["partitions"].as_array().is_some_and(|all| all.len() == 3), "{trial:#}");
 

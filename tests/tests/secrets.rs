@@ -301,7 +301,7 @@ async fn a_cluster_key_is_retired_when_nothing_is_sealed_under_it() -> Result<()
         anyhow::Ok((!output.status.success()).then_some(problem))
     };
     let early = refusal()?.context("the key was retired while writes could still use it")?;
-    ensure!(early.contains("give the command again in"), "{early}");
+    ensure!(early.contains("run the command again in"), "{early}");
     let names_object = async || refusal().is_ok_and(|problem| problem.is_some_and(|text| text.contains("sealed/old")));
     wait_until("the object that needs the key being named", SETTLED, names_object).await?;
     let source = format!("/{BUCKET}/old");

@@ -25,7 +25,7 @@ pub enum PlacementError {
     Letters { code: ReplicaCode, same_rack: usize, other_racks: usize },
     #[error("{code}: rack {rack} would hold two of the copies that belong in different racks")]
     RackTwice { code: ReplicaCode, rack: String },
-    #[error("datacenter {0} can't hold a mirror: it is no member, the owner itself, or named twice")]
+    #[error("datacenter {0} can't hold a mirror: it is not a member, the owner itself, or named twice")]
     Mirror(DatacenterId),
     #[error("datacenter {0} is not in the tree")]
     UnknownDatacenter(DatacenterId),
@@ -76,7 +76,7 @@ struct Usable {
 impl fmt::Display for Usable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", Word(self.has))?;
-        if self.has < self.of { write!(f, " live with room, of {}", Word(self.of)) } else { Ok(()) }
+        if self.has < self.of { write!(f, " live with free space, out of {}", Word(self.of)) } else { Ok(()) }
     }
 }
 

@@ -15,7 +15,7 @@ pub enum ControlError {
     /// The node's disks were restored from an older copy (rollback-detected).
     #[error(
         "node {node} registered with boot counter {registered} before, but now reports {given}: its disk went back in \
-         time; it must join under a new node id, and its old volumes take no further append"
+         time; it must join under a new node id, and its old volumes accept no more appends"
     )]
     BootCounterWentBack { node: NodeId, registered: u64, given: u64 },
     /// The disks of another datacenter were restored from an older copy (rollback-detected).
@@ -49,7 +49,7 @@ pub enum ControlError {
     /// The group refused a command that should not have been sent. The cause is a bug, or a race that a retry resolves.
     #[error("the control group refused: {0:?}")]
     Refused(crate::Refusal),
-    #[error("the clock gives no stamp: {reason}")]
+    #[error("the clock can't issue a stamp: {reason}")]
     Clock { reason: String },
     #[error(
         "volume {volume} has {length} bytes here, and {known} were committed once: its disk has lost some; \

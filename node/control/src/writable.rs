@@ -153,7 +153,7 @@ impl Writable {
 
     async fn try_make_first(&self, class: VolumeClass) -> Result<VolumeId, ControlError> {
         self.grow(class, 1).await?;
-        let reason = || "the volume that was made has failed at once".to_owned();
+        let reason = || "the new volume failed immediately".to_owned();
         self.first(class).ok_or_else(|| ControlError::NoWritableVolume { code: class.code, reason: reason() })
     }
 

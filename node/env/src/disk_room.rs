@@ -127,7 +127,7 @@ impl DiskRoom {
                 Room::Metadata => tracing::info!(free, "the disk has room for metadata again"),
                 Room::DeletesOnly => tracing::warn!(free, "the disk is full: only deletes are accepted"),
                 Room::Nothing => {
-                    tracing::error!(free, "the disk is full: writes and deletes wait until there is room; make some");
+                    tracing::error!(free, "the disk is full: writes and deletes wait until you free some space");
                 }
             }
         }

@@ -347,9 +347,9 @@ impl Worker {
                 match delivery.run().await {
                     Ok(()) => {}
                     Err(error @ DeliveryError::Meta(_)) => {
-                        tracing::debug!(%error, %partition, "a delivery of events has ended, and starts again");
+                        tracing::debug!(%error, %partition, "event delivery has stopped; restarting it");
                     }
-                    Err(error) => tracing::error!(%error, %partition, "events can't be read; this is tried again"),
+                    Err(error) => tracing::error!(%error, %partition, "events can't be read; will retry"),
                 }
             });
             led.started.insert(target.clone(), Started { rule: rule.clone(), advanced, task });

@@ -189,7 +189,7 @@ impl Listener {
         drop(socket);
         stop.send_replace(true); // abort handshakes: their watchers would delay the graceful shutdown
         if tokio::time::timeout(shutdown_timeout, graceful.shutdown()).await.is_err() {
-            tracing::warn!(port = name, connections = tasks.len(), "requests still ran at shutdown and were cut off");
+            tracing::warn!(port = name, connections = tasks.len(), "requests still running at shutdown were cut off");
         }
         tasks.shutdown().await;
     }

@@ -49,7 +49,7 @@ pub enum TlsFileError {
     Pem { path: PathBuf, expected: &'static str },
     #[error("more than {IDENTITIES_MAX} certificates; use certificates that cover several names")]
     TooMany,
-    #[error("{} and {} do not make a server's identity: {source}", certificate.display(), key.display())]
+    #[error("{} and {} are not a valid certificate/key pair: {source}", certificate.display(), key.display())]
     Pair { certificate: PathBuf, key: PathBuf, source: rustls::Error },
 }
 
@@ -124,7 +124,7 @@ impl ClientTls {
             }
             Err(failure) => {
                 add_one(&self.counts.reload_failed);
-                tracing::error!(%failure, "a changed certificate is of no use; the previous ones stay in use");
+                tracing::error!(%failure, "a changed certificate is unusable; the previous ones stay in use");
                 false
             }
         }
@@ -290,7 +290,7 @@ mod tests {
         let (certificate, key) = pair();
         let (_, other) = pair();
         for (certificate, key, wanted) in [
-            (certificate.as_str(), other.as_str(), "do not make a server's identity"),
+            (certificate.as_str(), other.as_str(), "are not a valid certificate/key pair"),
             ("", key.as_str(), "cert.pem is not a certificate"),
             (certificate.as_str(), "-----BEGIN", "key.pem is not a private key"),
             (&"a".repeat(FILE_SIZE_MAX as usize + 1), key.as_str(), "more than"),

@@ -128,7 +128,7 @@ impl Linked {
         request: impl Future<Output = Result<T, SourceError>>,
     ) -> Result<T, SourceError> {
         if self.down_until.lock().is_some_and(|until| Instant::now() < until) {
-            return Err(SourceError::Unreachable("it did not respond a moment ago".to_owned()));
+            return Err(SourceError::Unreachable("a recent request to it got no response".to_owned()));
         }
         let outcome = tokio::time::timeout(wait, request)
             .await

@@ -533,7 +533,7 @@ async fn read_text(response: Response<Incoming>) -> Result<String, SourceError> 
     match tokio::time::timeout(RESPONSE_WAIT, body).await {
         Ok(Ok(body)) => Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned()),
         Ok(Err(error)) => Err(SourceError::Unreachable(error.to_string())),
-        Err(_) => Err(SourceError::Unreachable("a response did not end in time".to_owned())),
+        Err(_) => Err(SourceError::Unreachable("timed out reading a response".to_owned())),
     }
 }
 

@@ -34,10 +34,10 @@ impl Element {
             open.last_mut().ok_or(XmlError("an element ends too early"))?.text.push_str(&text);
             rest = &rest[start + 1..];
             if let Some(comment) = rest.strip_prefix("!--") {
-                rest = comment.split_once("-->").ok_or(XmlError("a comment has no end"))?.1;
+                rest = comment.split_once("-->").ok_or(XmlError("a comment is unterminated"))?.1;
                 continue;
             }
-            let (tag, behind) = rest.split_once('>').ok_or(XmlError("a tag has no end"))?;
+            let (tag, behind) = rest.split_once('>').ok_or(XmlError("a tag is unterminated"))?;
             rest = behind;
             if tag.starts_with(['?', '!']) {
                 continue; // the declaration
@@ -96,7 +96,7 @@ fn unescape(text: &str) -> Result<String, XmlError> {
     let mut plain = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, behind)) = rest.split_once('&') {
-        let (name, behind) = behind.split_once(';').ok_or(XmlError("an entity has no end"))?;
+        let (name, behind) = behind.split_once(';').ok_or(XmlError("an entity is unterminated"))?;
         plain.push_str(before);
         plain.push(match name {
             "lt" => '<',

@@ -59,7 +59,7 @@ pub fn files(archive: &[u8]) -> Result<BTreeMap<String, Vec<u8>>, ZipError> {
         let content = match method {
             STORED => packed.to_vec(),
             DEFLATED => miniz_oxide::inflate::decompress_to_vec_with_limit(packed, size)
-                .map_err(|_| ZipError("a file does not unpack"))?,
+                .map_err(|_| ZipError("a file can't be unpacked"))?,
             _ => return Err(ZipError("a file uses an unsupported compression method")),
         };
         if content.len() != size {

@@ -76,7 +76,7 @@ impl Objects {
             None | Some(b"local") => Ok(AckTurn::default()),
             Some(b"remote") if self.inner.buckets.others_count() > 0 => {
                 let turn = Arc::clone(&self.inner.remote_waits).try_acquire_owned();
-                let turn = turn.map_err(|_| ObjectError::Busy("too many writes wait for other datacenters"))?;
+                let turn = turn.map_err(|_| ObjectError::Busy("too many writes are waiting for other datacenters"))?;
                 Ok(AckTurn { ack: Ack::Remote, _turn: Some(turn) })
             }
             Some(b"remote") => Err(refused("this cluster has no other datacenter")),
@@ -105,7 +105,7 @@ impl Objects {
             return Err(ObjectError::NotAcknowledged {
                 region: config.region.to_string(),
                 datacenters: "any other datacenter".to_owned(),
-                reason: "its place in the log could not be read".to_owned(),
+                reason: "its log position could not be read".to_owned(),
             });
         }
         let Some(through) = own else { return Ok(()) };
@@ -116,7 +116,7 @@ impl Objects {
             return Err(ObjectError::NotAcknowledged {
                 region: config.region.to_string(),
                 datacenters: "any other datacenter".to_owned(),
-                reason: "the code under which some of its bytes were stored keeps no copy elsewhere".to_owned(),
+                reason: "some of its data has a replica code with no remote copy".to_owned(),
             });
         }
         let holders = self.inner.holders(&written.volumes);

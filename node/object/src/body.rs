@@ -23,7 +23,7 @@ pub type BodyFinish = Box<dyn FnOnce() -> Result<Vec<Checksum>, ObjectError> + S
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// The sender of an upload disconnected, sent an invalid frame, or was too slow.
-    #[error("the client's body broke off: {0}")]
+    #[error("the client's upload was interrupted: {0}")]
     Client(String),
     /// Stored bytes could not be read, or failed their checksum.
     #[error("the stored bytes can't be delivered: {0}")]

@@ -47,7 +47,7 @@ impl Objects {
         }
         let members = self.inner.members();
         let names: Vec<&str> = members.iter().map(|(_, known)| known.as_str()).collect();
-        let reason = format!("{name:?} is no datacenter of this cluster: write one of {}, or {NONE}", names.join(", "));
+        let reason = format!("{name:?} is not a known datacenter: use one of {}, or {NONE}", names.join(", "));
         Err(ObjectError::InvalidArgument { argument: ARGUMENT, reason })
     }
 

@@ -60,7 +60,7 @@ impl Objects {
         items: Vec<DeleteItem>,
     ) -> Result<Vec<Result<DeleteOutcome, ObjectError>>, ObjectError> {
         if items.len() > DELETES_IN_REQUEST_MAX {
-            let reason = format!("{} keys are more than {DELETES_IN_REQUEST_MAX}", items.len());
+            let reason = format!("{} keys exceed the limit of {DELETES_IN_REQUEST_MAX}", items.len());
             return Err(ObjectError::InvalidArgument { argument: "Delete", reason });
         }
         let row = self.inner.bucket_for_write(bucket).await?;

@@ -194,7 +194,7 @@ impl Inner {
                 Err(ObjectError::Refused { code: "AccessDenied", message: "Access Denied".to_owned() })
             }
             (None, _) => {
-                Err(ObjectError::Storage("an object's data key does not open under this cluster's key".to_owned()))
+                Err(ObjectError::Storage("an object's data key can't be decrypted with the cluster key".to_owned()))
             }
         }
     }

@@ -24,7 +24,7 @@ pub enum ObjectError {
     /// The name belongs to another owner's bucket.
     #[error("bucket {0} exists and has another owner")]
     BucketAlreadyExists(BucketName),
-    #[error("bucket {0} is yours already")]
+    #[error("you already own bucket {0}")]
     BucketAlreadyOwnedByYou(BucketName),
     #[error("bucket {0} is not empty")]
     BucketNotEmpty(BucketName),
@@ -61,7 +61,7 @@ pub enum ObjectError {
     InvalidPartOrder,
     #[error("part {0} is smaller than 5 MiB and not the last")]
     EntityTooSmall(u16),
-    #[error("{size} bytes are more than the {size_max} that one request may store")]
+    #[error("{size} bytes exceed the limit of {size_max} for one request")]
     EntityTooLarge { size: u64, size_max: u64 },
     /// The row would exceed the size limit of a mutation: too many chunks or parts.
     #[error("the object's metadata is too large")]
@@ -73,7 +73,7 @@ pub enum ObjectError {
     #[error("{0}")]
     QuotaExceeded(String),
     /// The source of a copy request is larger than 5 GiB.
-    #[error("a copy source of {size} bytes is larger than the {size_max} that one copy takes")]
+    #[error("a copy source of {size} bytes exceeds the limit of {size_max} for one copy")]
     CopySourceTooLarge { size: u64, size_max: u64 },
     /// A copy of an object onto itself that changes nothing.
     #[error("a copy onto itself must change metadata or tags")]
@@ -145,7 +145,7 @@ fn refusal_text(refusal: UserRefusal) -> &'static str {
         UserRefusal::NoSuchPolicy => "it has no such policy",
         UserRefusal::NoSuchGroup => "there is no such group",
         UserRefusal::TooMany => "it has too many keys, policies or groups, removed ones included; make a new one",
-        UserRefusal::Malformed => "a name, id or access key is empty or holds a NUL",
+        UserRefusal::Malformed => "a name, id or access key is empty or contains a NUL",
     }
 }
 

@@ -164,10 +164,10 @@ impl Inner {
     /// waits for every datacenter that stores some.
     async fn await_one_copy(&self, through: Timestamp, written: &Written) -> Result<(), RemoteError> {
         if written.unstamped {
-            return Err(unreachable("its place in the log could not be read"));
+            return Err(unreachable("its log position could not be read"));
         }
         if self.is_kept_here_alone(&written.volumes) {
-            return Err(unreachable("the code under which some of its bytes were stored keeps no copy elsewhere"));
+            return Err(unreachable("some of its data has a replica code with no remote copy"));
         }
         // The wait for a slot is bounded, because the writes ahead of this one have a time limit.
         let _place = self.remote_waits.acquire().await;

@@ -94,7 +94,7 @@ async fn acquire(budget: &Arc<Semaphore>, size: usize, wait: Duration) -> Result
     }
     match tokio::time::timeout(wait, Arc::clone(budget).acquire_many_owned(permits(size))).await {
         Ok(permit) => Ok(permit.expect("the budget is never closed")),
-        Err(_) => Err(ObjectError::Busy("the memory for transfers is in use")),
+        Err(_) => Err(ObjectError::Busy("the memory for transfers is exhausted")),
     }
 }
 

@@ -123,7 +123,7 @@ fn promises_nothing_happened(error: &MetaError) -> bool {
 /// The client's error for a partition's failure.
 pub(crate) fn meta_error(error: MetaError) -> ObjectError {
     match error {
-        MetaError::Busy { .. } => ObjectError::Busy("too many mutations wait for their partition"),
+        MetaError::Busy { .. } => ObjectError::Busy("too many mutations are waiting for their partition"),
         MetaError::TooLarge { .. } => ObjectError::MetadataTooLarge,
         MetaError::Damaged { .. } | MetaError::NoSuchPartition { .. } => ObjectError::Storage(error.to_string()),
         MetaError::NotLeader { .. }
@@ -159,7 +159,7 @@ pub(crate) fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectEr
              region until it is complete",
         ),
         Outcome::Lent { at: None } => ObjectError::Busy("the object is being renamed"),
-        Outcome::TookTooLong => ObjectError::unavailable("the request took longer than a write may take; repeat it"),
+        Outcome::TookTooLong => ObjectError::unavailable("the request exceeded the time limit for a write; retry"),
         _ => return None,
     })
 }

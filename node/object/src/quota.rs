@@ -367,8 +367,8 @@ impl Inner {
         }
         match tokio::time::timeout(USAGE_WAIT, self.used(subject, is_exact)).await {
             Ok(Ok(used)) => known.used = used,
-            Ok(Err(error)) => tracing::info!(?subject, %error, "the usage can't be read; the last known one decides"),
-            Err(_) => tracing::info!(?subject, "the usage can't be read in time; the last known one decides"),
+            Ok(Err(error)) => tracing::info!(?subject, %error, "the usage can't be read; the last known value is used"),
+            Err(_) => tracing::info!(?subject, "the usage can't be read in time; the last known value is used"),
         }
         known.read_at = Some(Instant::now());
     }

@@ -150,7 +150,7 @@ pub(crate) fn requested_range(info: &ObjectInfo, request: &GetRequest) -> Result
     match (request.part_number, request.range) {
         (Some(_), Some(_)) => Err(ObjectError::InvalidArgument {
             argument: "partNumber",
-            reason: "a part number and a range exclude each other".to_owned(),
+            reason: "a part number and a range are mutually exclusive".to_owned(),
         }),
         (Some(number), None) => part_range(info, number),
         (None, Some(range)) => range.resolve(info.size),

@@ -318,7 +318,7 @@ impl Inner {
             let loans = self.meta.local_view(partition).map_err(meta_error);
             let loans = loans.and_then(|view| queries::open_loans(&view, LOANS_IN_ROUND_MAX).map_err(index_error));
             let loans = loans.unwrap_or_else(|error| {
-                tracing::debug!(%partition, %error, "renames left behind can't be read: the next round tries again");
+                tracing::debug!(%partition, %error, "abandoned renames can't be read; will retry");
                 Vec::new()
             });
             let now = self.clock.wall();
@@ -329,7 +329,7 @@ impl Inner {
                 }
                 let loan = Loan { partition, bucket, key, version, lent: row.lent };
                 if let Err(error) = self.settle(&loan, target).await {
-                    tracing::debug!(key = %loan.key, %error, "a rename left behind: the next round tries again");
+                    tracing::debug!(key = %loan.key, %error, "an abandoned rename is unresolved; will retry");
                     silent.insert(target);
                 }
             }

@@ -207,7 +207,7 @@ impl NewKey {
             return Err(invalid("secret_key", "must be 1 to 256 printable ASCII characters"));
         }
         if is_session_key(&key.access_key) {
-            return Err(invalid("access_key", "has the form of a session's; choose another"));
+            return Err(invalid("access_key", "looks like a temporary access key; choose another"));
         }
         if key.access_key.contains(['/', ',']) {
             return Err(invalid("access_key", "must hold no slash and no comma"));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub enum RaftError {
     #[error("members of group {group} do not name this node {node}")]
     NotAMember { group: GroupId, node: NodeId },
-    #[error("group {group} runs already")]
+    #[error("group {group} is already running")]
     Running { group: GroupId },
     #[error("raft configuration: {reason}")]
     Config { reason: String },
@@ -28,7 +28,7 @@ pub enum ProposeError {
     #[error("this node does not lead; leader: {leader:?}")]
     NotLeader { leader: Option<NodeId> },
     /// The command was not proposed, because the group's queue of proposals is full.
-    #[error("too many proposals wait")]
+    #[error("too many proposals are waiting")]
     Busy,
     /// The entry may be in the log and may still commit: retry only under its request id (retry-under-request-id).
     #[error("outcome of the proposal is unknown")]
@@ -46,7 +46,7 @@ pub enum ReadError {
     #[error("no quorum confirms that this node leads")]
     NoQuorum,
     /// The leader did not reply, or this node did not apply the log entries that the read needs in time.
-    #[error("the read is not confirmed in time: {reason}")]
+    #[error("the read was not confirmed in time: {reason}")]
     Unconfirmed { reason: String },
     #[error("group is stopped")]
     Stopped,

@@ -186,7 +186,7 @@ pub async fn query_peers(
     }
     reports.clocks = siblings_ms.len() + others_ms.len();
     if let Err(error) = clock.check_peers(&siblings_ms, &others_ms) {
-        tracing::error!(%error, "this node boots with a clock that is off; writes are refused until it is right");
+        tracing::error!(%error, "this node's clock is wrong at startup; writes are refused until it is right");
     } else if reports.clocks < PEERS_TO_JUDGE_MIN && config.peers.len() + config.siblings.len() >= PEERS_TO_JUDGE_MIN {
         tracing::warn!(responded = reports.clocks, "too few nodes respond to compare this node's clock with theirs");
     }

@@ -182,7 +182,7 @@ async fn respond_forwarded(
     let Ok(slot) = slots.try_acquire_owned() else {
         return last_refusal(
             StatusCode::SERVICE_UNAVAILABLE,
-            "this node serves its maximum of requests of other datacenters",
+            "this node is serving too many requests from other datacenters",
         );
     };
     let (mut parts, body) = request.into_parts();
@@ -457,7 +457,7 @@ mod tests {
         let starting: ForwardHandler = Arc::new(|_, _| Box::pin(async { None }));
         for (path, slots, status, said) in [
             ("/v1/s3/b/k", 1, 503, "is starting"),
-            ("/v1/s3/b/k", 0, 503, "its maximum of requests"),
+            ("/v1/s3/b/k", 0, 503, "serving too many requests"),
             ("/v1/s3", 1, 400, "no such path"),
         ] {
             let (reply, _) = round_trip(path, slots, Arc::clone(&starting)).await;

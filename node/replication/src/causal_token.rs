@@ -27,7 +27,7 @@ pub(crate) async fn await_seen(inner: &Inner, wanted: &CausalToken) -> Result<()
             return Ok(());
         }
         let Some(source) = inner.sources.get(origin) else {
-            return Err(RemoteError::NotFound { reason: format!("datacenter {origin} is no member of this cluster") });
+            return Err(RemoteError::NotFound { reason: format!("datacenter {origin} is not in this cluster") });
         };
         let unreachable = |reason| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
         match await_watermark(inner, origin, through, bound, true).await {

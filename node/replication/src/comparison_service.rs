@@ -56,7 +56,7 @@ impl ComparisonRpc for ReplicationService {
         };
         let reply = tokio::task::spawn_blocking(respond).await.map_err(|error| Status::internal(error.to_string()))?;
         let reply = reply.map_err(|error| Status::internal(error.to_string()))?;
-        let reply = reply.ok_or_else(|| Status::unavailable("this datacenter still copies the partition"))?;
+        let reply = reply.ok_or_else(|| Status::unavailable("this datacenter is still copying the partition"))?;
         Ok(Response::new(CompareRowsReply { response: reply.encode() }))
     }
 

@@ -304,7 +304,7 @@ impl Worker {
                 let (advanced, view, request) = blocking(move || {
                     let copy = queries::copy_row(&view).map_err(|error| error.to_string())?;
                     if copy.is_some_and(|copy| copy.phase != CopyPhase::Done) {
-                        return Err("this datacenter still copies the partition".to_owned());
+                        return Err("this datacenter is still copying the partition".to_owned());
                     }
                     let request = comparison.next(&view).map_err(|error| error.to_string())?;
                     Ok((comparison, view, request))

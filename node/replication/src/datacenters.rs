@@ -238,17 +238,17 @@ impl Replication {
         };
         if let Some(row) = rows.iter().find(|row| row.name == name) {
             if row.state != DatacenterState::Joining || row.nodes != nodes {
-                return Err(taken("a datacenter of this name was added before; names are not used again"));
+                return Err(taken("a datacenter of this name was added before; names can't be reused"));
             }
             return Ok(AddedDatacenter { id: row.id.get(), changed: row.changed.timestamp.raw(), others });
         }
         if others.iter().any(|other| other.name == entry.name) {
-            return Err(taken("the cluster has a datacenter of this name"));
+            return Err(taken("the cluster already has a datacenter of this name"));
         }
         let used = rows.iter().map(|row| row.id.get()).chain(others.iter().map(|other| other.id));
         let next = used.max().unwrap_or(0).checked_add(1).filter(|id| *id != FALL_BACK_DATACENTER);
         let id = next.and_then(|id| DatacenterId::new(id).ok());
-        let id = id.ok_or_else(|| taken("all ids of datacenters are used"))?;
+        let id = id.ok_or_else(|| taken("all datacenter ids are in use"))?;
         let (state, changed) = (DatacenterState::Joining, Stamp::new(Timestamp::ZERO, self.inner.own()));
         let row = DatacenterRow { id, name, state, nodes, forgotten: None, changed };
         self.change_datacenter(row, None).await?;

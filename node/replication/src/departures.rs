@@ -94,8 +94,8 @@ impl Inner {
         let name = &self.config.datacenter_name;
         if self.clock.is_given_up() {
             return Some(format!(
-                "datacenter {name} was given up by the others (`meridian dc forget`) and takes no writes; what only it \
-                 has can still be read here, and written to another datacenter"
+                "datacenter {name} was given up by the others (`meridian dc forget`) and takes no writes; data that \
+                 only it has can still be read here, and written to another datacenter"
             ));
         }
         let is_leaving = self.departures.is_leaving.load(Ordering::Relaxed);

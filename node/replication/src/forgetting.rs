@@ -328,7 +328,7 @@ impl Replication {
                 format!("{} does not respond: {reason}", self.name_of(*datacenter))
             }
             Difference::NotGivenUp(datacenter) => {
-                format!("{} finishes what it had received from {lost}", self.name_of(*datacenter))
+                format!("{} is still applying what it received from {lost}", self.name_of(*datacenter))
             }
             Difference::Behind { datacenter, partition, entries } => {
                 format!("{} is missing {entries} writes of partition {partition}", self.name_of(*datacenter))

@@ -101,7 +101,7 @@ impl Replication {
         client: &ForwardedClient,
     ) -> Result<Response<ForwardBody>, RemoteError> {
         let Some(source) = self.inner.sources.get(to) else {
-            return Err(RemoteError::NotFound { reason: format!("datacenter {to} is no member of this cluster") });
+            return Err(RemoteError::NotFound { reason: format!("datacenter {to} is not a member of this cluster") });
         };
         let failed = |reason: String| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
         let Some(slot) = self.inner.forwards.slot(to) else {
@@ -238,7 +238,7 @@ impl Progress {
 
     fn reason(&self) -> String {
         let ended = self.state.lock().1;
-        let what = if ended { "no response" } else { "no byte of the request moved" };
+        let what = if ended { "no response" } else { "no byte of the request was sent" };
         format!("{what} within {} s", self.wait(ended).as_secs())
     }
 }

@@ -291,7 +291,7 @@ pub(crate) fn missing_metadata(inner: &Inner) -> Option<String> {
     let (done, all) = (progress.partitions_done, progress.partitions);
     let name = &inner.config.datacenter_name;
     let waits =
-        if progress.waits_for.is_empty() { String::new() } else { format!("; it waits: {}", progress.waits_for) };
+        if progress.waits_for.is_empty() { String::new() } else { format!("; waiting: {}", progress.waits_for) };
     Some(format!(
         "datacenter {name} is copying its metadata from the others ({done} of {all} partitions{waits}); use another \
          region, or see `meridian replication status`"
@@ -444,7 +444,7 @@ impl Copying {
     }
 
     fn source(&self, member: DatacenterId) -> Result<Arc<Source>, String> {
-        self.inner.sources.get(member).ok_or_else(|| format!("datacenter {member} is no member any more"))
+        self.inner.sources.get(member).ok_or_else(|| format!("datacenter {member} is no longer a member"))
     }
 
     /// Makes a member assume that this datacenter has no data. One request per member is enough for all partitions of a
@@ -464,7 +464,7 @@ impl Copying {
             source.failed(link.node);
             self.inner.learn_fate_of(member).await;
             let (name, reason) = (&source.peer.name, reason_of(&status));
-            return Err(format!("{name} has to know that this datacenter has no metadata yet: {reason}"));
+            return Err(format!("{name} must first learn that this datacenter has no metadata yet: {reason}"));
         }
         self.inner.learn_members_from(&source).await?;
         let mut counted = self.inner.copies.counted.lock();

@@ -129,7 +129,7 @@ impl Replication {
 impl Inner {
     /// Returns one message for each node of the leaving datacenter that may still commit a client's write.
     async fn nodes_that_write(&self, leaving: DatacenterId) -> Vec<String> {
-        let finishes = |node: &str| format!("{node} finishes the writes that it has accepted");
+        let finishes = |node: &str| format!("{node} is finishing the writes that it has accepted");
         if leaving == self.own() {
             // Checking this node is enough here. The last steps of the removal always run in another datacenter, which
             // queries all nodes of the leaving one.

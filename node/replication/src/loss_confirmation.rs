@@ -31,7 +31,7 @@ impl Inner {
         let responds = |id| self.sources.get(id).is_some_and(|source| !source.is_silent());
         if let Some(other) = also_lost.iter().find(|other| **other != lost && responds(**other)) {
             let other = self.sources.get(*other).map(|source| source.peer.name.to_string()).unwrap_or_default();
-            return Some(format!("{other} is named as lost, too, and it responds; leave it out"));
+            return Some(format!("{other} is also named as lost, but it responds; leave it out"));
         }
         if responds(lost) {
             return Some(
@@ -68,7 +68,7 @@ impl Inner {
         silent.then(|| {
             let reason = replies.into_iter().find_map(Result::err).unwrap_or_default();
             format!(
-                "{other} has to confirm that it does not reach {name}, and does not respond: {reason}. Repeat the \
+                "{other} has to confirm that it can't reach {name}, but does not respond: {reason}. Repeat the \
                  command when {other} is back. If it is lost, too, name both: meridian dc forget {name} {other} --lost"
             )
         })

@@ -61,7 +61,7 @@ impl Replication {
         let Some(status) = status.filter(|status| status.committed > VOLUME_HEADER_SIZE) else {
             return Ok(()); // the mirror was dropped or moved, is still being filled, or is empty
         };
-        let source = inner.sources.get(volume.datacenter()).ok_or("its datacenter is no member")?;
+        let source = inner.sources.get(volume.datacenter()).ok_or("its datacenter is not a member")?;
         let primary = source.facts.lock().primaries.get(&volume).copied();
         let link = primary.map_or_else(|| source.link(), |node| source.link_of(node));
         let (generation, through) = (status.header.generation, status.committed);

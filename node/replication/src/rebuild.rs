@@ -74,23 +74,23 @@ impl RebuildProgress {
     pub fn text(&self, datacenter: &str, now_ms: u64) -> String {
         if self.since_ms == 0 {
             return format!(
-                "{datacenter} lost a disk, and has not reported since what is left: start all of its nodes; until then \
-                 the other datacenters must keep their disks"
+                "{datacenter} lost a disk, and has not yet reported which data remains: start all of its nodes; until \
+                 then the other datacenters must keep their disks"
             );
         }
         let since = short_duration(now_ms.saturating_sub(self.since_ms));
         let state = match (self.volumes_known, self.metadata_complete) {
-            (false, _) => "it asks the other datacenters which volumes there were".to_owned(),
+            (false, _) => "it is asking the other datacenters which volumes it had".to_owned(),
             (true, false) => {
-                format!("metadata and {} of its volumes are copied from the others", short_bytes(self.missing_bytes))
+                format!("copying metadata and {} of its volumes from the others", short_bytes(self.missing_bytes))
             }
-            (true, true) => format!("{} of its volumes are copied from the others", short_bytes(self.missing_bytes)),
+            (true, true) => format!("copying {} of its volumes from the others", short_bytes(self.missing_bytes)),
         };
         let next = match self.waits_for.as_str() {
-            "" => "nothing is to be done but to keep the other datacenters running".to_owned(),
-            reason => format!("it waits: {reason}"),
+            "" => "no action is needed except to keep the other datacenters running".to_owned(),
+            reason => format!("waiting: {reason}"),
         };
-        format!("{datacenter} lost all of its disks, and is rebuilt since {since}: {state}; {next}")
+        format!("{datacenter} lost all of its disks, and has been rebuilding for {since}: {state}; {next}")
     }
 }
 
@@ -111,7 +111,7 @@ impl Inner {
     pub fn unknown_volumes(&self) -> Option<String> {
         let record = self.rebuild().filter(|record| record.stage == RebuildStage::Volumes)?;
         let since = record.began;
-        Some(format!("its disks were lost, and it does not know its volumes again yet (since {since})"))
+        Some(format!("its disks were lost, and it has not recovered its list of volumes yet (since {since})"))
     }
 
     /// Called when a known node of another datacenter boots with an empty disk. The last report of that datacenter is
@@ -236,7 +236,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
             Ok(()) => waits_for.clear(),
             Err(reason) => {
                 if *waits_for != reason {
-                    tracing::warn!(reason, "the rebuild of this datacenter waits");
+                    tracing::warn!(reason, "the rebuild of this datacenter is waiting");
                 }
                 *waits_for = reason;
             }
@@ -312,14 +312,11 @@ mod tests {
         let now_ms = 1_800_000_060_000;
         let text = |status: &RebuildMessage| RebuildProgress::of(status).text("dc-a", now_ms);
         let first = text(&status(false, false, &[]));
-        assert!(
-            first.starts_with("dc-a lost all of its disks") && first.contains("which volumes there were"),
-            "{first}"
-        );
+        assert!(first.starts_with("dc-a lost all of its disks") && first.contains("which volumes it had"), "{first}");
         let copying = text(&status(true, true, &[(&[2], 1 << 30), (&[2, 3], 1 << 30)]));
         assert!(copying.contains("2.0 GiB of its volumes") && copying.contains("keep the other"), "{copying}");
         let waiting = RebuildMessage { waits_for: "dc-b is silent; start it".to_owned(), ..status(false, false, &[]) };
-        assert!(text(&waiting).ends_with("it waits: dc-b is silent; start it"));
+        assert!(text(&waiting).ends_with("waiting: dc-b is silent; start it"));
         let unreported = text(&lost_report().rebuild.unwrap());
         assert!(unreported.starts_with("dc-a lost a disk") && unreported.contains("start all"), "{unreported}");
     }

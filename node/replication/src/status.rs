@@ -510,7 +510,7 @@ impl Replication {
 /// Describes a link whose data comes from a relay.
 fn relayed(source: &str, relay: &str, state: LagState, reason: &str) -> String {
     let relays = match state {
-        LagState::Down => format!("{source} does not respond, and {relay} has nothing newer of it"),
+        LagState::Down => format!("{source} does not respond, and {relay} has nothing newer from it"),
         _ => format!("through {relay}, because {source} does not respond"),
     };
     if reason.is_empty() { relays } else { format!("{relays}; {reason}") }

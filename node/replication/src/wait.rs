@@ -124,7 +124,7 @@ impl Replication {
         let seen = seen.iter().filter(|(origin, _)| !is_gone(*origin));
         let seen: BTreeMap<DatacenterId, Timestamp> = seen.collect();
         match seen.iter().find(|(origin, _)| !members.iter().any(|(member, _)| member == *origin)) {
-            Some((origin, _)) => Err(bad(format!("datacenter {origin} is no member of this cluster"))),
+            Some((origin, _)) => Err(bad(format!("datacenter {origin} is not a member of this cluster"))),
             None => Ok(seen),
         }
     }

@@ -395,7 +395,7 @@ async fn unverified(places: &Arc<Places>, body: Body) -> Result<Bytes, Box<Respo
     match read {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
-            refused(StatusCode::PAYLOAD_TOO_LARGE, "an admin request has at most 64 KiB")
+            refused(StatusCode::PAYLOAD_TOO_LARGE, "an admin request is limited to 64 KiB")
         }
         Ok(Err(error)) => refused(StatusCode::BAD_REQUEST, &format!("the request body is incomplete: {error}")),
         Err(_) => refused(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"),

@@ -30,7 +30,7 @@ struct Known {
 
 /// Too many requests are running, either for this access key or in total.
 #[derive(Debug, thiserror::Error)]
-#[error("too many requests are running, of this access key or of all; slow down and retry")]
+#[error("too many requests are running, for this access key or in total; slow down and retry")]
 pub(crate) struct TooMany;
 
 impl TooMany {

@@ -106,6 +106,6 @@ async fn execute(
         (&Method::DELETE, FilePath::Directory(directory)) => {
             moving::delete_directory(&state.objects, &directory, uri).await
         }
-        _ => Ok(refuse(uri, StatusCode::METHOD_NOT_ALLOWED, "this path does not take that method")),
+        _ => Ok(refuse(uri, StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")),
     }
 }

@@ -222,7 +222,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         .merge(webdav::routes(&config.s3, &config.objects))
         .fallback(|| async { admin::refuse(StatusCode::NOT_FOUND, "there is no such path") })
         .method_not_allowed_fallback(|| async {
-            admin::refuse(StatusCode::METHOD_NOT_ALLOWED, "this path does not take that method")
+            admin::refuse(StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")
         })
         .layer(from_fn_with_state(Arc::clone(&config.metrics), count))
 }

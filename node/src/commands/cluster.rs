@@ -82,7 +82,7 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
         Ok(node) => [node],
         Err(error) if restart.is_worth_repeating(&error) => {
             let reason = format!("{error:#}");
-            tracing::error!(node = %name, reason, "the disk is full; the node starts when there is room");
+            tracing::error!(node = %name, reason, "the disk is full; the node will start when space is available");
             tokio::select! {
                 () = restart.room() => {}
                 () = stop.received() => return Ok(ExitCode::SUCCESS),

@@ -55,7 +55,7 @@ fn progress(datacenter: &DatacenterListing) -> String {
     }
     match &datacenter.copy {
         Some(copy) => copied(copy),
-        None if datacenter.state == "joining" => "waits for its nodes: start them".to_owned(),
+        None if datacenter.state == "joining" => "waiting for its nodes: start them".to_owned(),
         None => String::new(),
     }
 }

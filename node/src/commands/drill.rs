@@ -109,7 +109,7 @@ pub async fn drill(connection: &ConnectionArgs, args: &DrillArgs) -> Result<Exit
     if !args.dry_run {
         report.forecast.expected.iter().for_each(remark);
         if is_degraded && !args.force {
-            bail!("{}; repair that first, or begin anyway with --force", status.summary);
+            bail!("{}; fix that first, or start anyway with --force", status.summary);
         }
         let conflicts = conflicts(&status);
         let mut result = drill.run(args.length).await?;
@@ -161,7 +161,7 @@ fn write_report(directory: &Path, report: &DrillReport) -> Result<String> {
 impl Drill {
     fn connect(connection: &ConnectionArgs, lose: &str) -> Result<Self> {
         if connection.endpoint.is_some() {
-            let text = "a drill calls every datacenter: use --ready-file instead of --endpoint";
+            let text = "a drill contacts every datacenter: use --ready-file instead of --endpoint";
             return Err(UsageError(text.to_owned()).into());
         }
         let ready = find_ready(connection.ready_file.as_deref())?;
@@ -232,7 +232,7 @@ impl Drill {
     ) -> Result<DrillResult> {
         let began = Instant::now();
         let through_ms = meridian_types::Timestamp::from_raw(cut.through).unix_ms();
-        remark(format!("the links of {} are closed since {}", self.lost.name, time(cut.at_ms)));
+        remark(format!("the links of {} have been closed since {}", self.lost.name, time(cut.at_ms)));
         let (losses, heads) = self.losses(cut.through).await?;
         let others = try_join_all(self.survivors.iter().map(|site| site.position(&site.name))).await?;
         let mut result = DrillResult { cut_at_ms: through_ms, losses, ..DrillResult::default() };

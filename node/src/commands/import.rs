@@ -239,7 +239,7 @@ fn imports_table(reports: &[ImportReport]) -> Table {
 
 fn screen(reports: &[ImportReport]) -> String {
     if reports.is_empty() {
-        return "There are no imports. Begin one with `meridian import start`.".to_owned();
+        return "There are no imports. Start one with `meridian import start`.".to_owned();
     }
     let mut text = imports_table(reports).to_string();
     for report in reports {

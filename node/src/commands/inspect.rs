@@ -140,8 +140,8 @@ pub async fn replication_retry(connection: &ConnectionArgs, source: Option<&str>
     if !connection.json {
         let text = match retried.len() {
             0 => "No mirror is parked.".to_owned(),
-            1 => "1 parked mirror is tried again now.".to_owned(),
-            count => format!("{count} parked mirrors are tried again now."),
+            1 => "1 parked mirror is being retried.".to_owned(),
+            count => format!("{count} parked mirrors are being retried."),
         };
         say(text)?;
         if retried.is_empty() {

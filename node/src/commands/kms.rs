@@ -28,7 +28,7 @@ pub fn kms(connection: &ConnectionArgs, command: KmsCommand) -> Result<ExitCode>
         KmsCommand::Create { id, place } => {
             let lists = lists(connection, &place)?;
             if all_keys(&lists)?.contains_key(&id) {
-                bail!("there is a key {id} already; give it a new version with `meridian kms rotate`");
+                bail!("key {id} already exists; give it a new version with `meridian kms rotate`");
             }
             change(connection, &lists, &id, |list| list.add(&id).map(drop))
         }
@@ -76,7 +76,7 @@ fn directory(connection: &ConnectionArgs, place: &KeyPlace) -> Result<PathBuf> {
     };
     let holds_nodes =
         |directory: &PathBuf| node_files(directory).is_ok_and(|files| files.iter().all(|file| file.exists()));
-    let advice = "keys are in files beside the nodes: give their directory with --dir D, or one list with --file F";
+    let advice = "keys are stored in files: specify the cluster directory with --dir D, or one list with --file F";
     beside.filter(holds_nodes).ok_or_else(|| UsageError(advice.to_owned()).into())
 }
 

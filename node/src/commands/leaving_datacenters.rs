@@ -392,7 +392,7 @@ fn report(connection: &ConnectionArgs, departure: &Departure, waits_for: &[Strin
 fn on_one_disk(departure: &Departure) -> Option<String> {
     let (bytes, name) = (departure.bytes_on_one_disk, &departure.datacenter);
     let text = || {
-        format!("{} of the data of {name} are on one disk until another datacenter has copied them", short_bytes(bytes))
+        format!("{} of the data of {name} is on a single disk until another datacenter copies it", short_bytes(bytes))
     };
     (bytes > 0).then(text)
 }

@@ -164,7 +164,7 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
 fn amount(node: &RemovedNode) -> String {
     let bytes = short_bytes(node.bytes + node.mirror_bytes);
     let time = short_duration(node.seconds.max(1) * 1000);
-    format!("{} replicas and {} mirrors, {bytes}, are to be copied: about {time}", node.replicas, node.mirrors)
+    format!("{} replicas and {} mirrors ({bytes}) need to be copied: about {time}", node.replicas, node.mirrors)
 }
 
 /// Removes a node. A lost node is removed immediately. Any other node is removed when its data has moved to other
@@ -181,7 +181,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Resul
     let waits = removal == Removal::Leave && !args.dry_run;
     if waits {
         if !connection.json {
-            remark(format!("{} leaves; {}", removed.name, amount(&removed)));
+            remark(format!("{} is leaving; {}", removed.name, amount(&removed)));
         }
         wait_until_gone(&client, &removed.name).await?;
     }
@@ -220,7 +220,7 @@ async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
         if printed.elapsed() >= PROGRESS_INTERVAL {
             printed = Instant::now();
             let (replicas, mirrors, bytes) = (node.replicas, node.mirrors, short_bytes(node.bytes));
-            remark(format!("{replicas} replicas and {mirrors} mirrors, {bytes}, are left on {name}"));
+            remark(format!("{replicas} replicas and {mirrors} mirrors ({bytes}) are left on {name}"));
         }
         tokio::time::sleep(LEAVING_POLL).await;
     }

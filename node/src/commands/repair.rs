@@ -31,7 +31,7 @@ pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Res
     if connection.json { say_json(&listing) } else { say(summary(&listing)) }?;
     for node in listing.leaving.iter().filter(|_| !connection.json) {
         let (replicas, mirrors, bytes) = (node.replicas, node.mirrors, short_bytes(node.bytes + node.mirror_bytes));
-        say(format!("{} leaves: {replicas} replicas and {mirrors} mirrors, {bytes}, are left on it", node.name))?;
+        say(format!("{} is leaving: {replicas} replicas and {mirrors} mirrors ({bytes}) are left on it", node.name))?;
     }
     if !connection.json && is_status {
         if let Some(progress) = verify::progress(&listing.verification) {
@@ -84,7 +84,7 @@ async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode
     say(match dry_run {
         true => "\nNothing was changed.".to_owned(),
         false => format!(
-            "\n{datacenter} goes on from {node}. Start it:\n\n  meridian node --config {}\n\nThen add nodes again: \
+            "\n{datacenter} restarts from {node}. Start it:\n\n  meridian node --config {}\n\nThen add nodes again: \
              meridian node replace OLD NEW",
             args.config.display()
         ),
@@ -107,18 +107,18 @@ fn summary(listing: &RepairListing) -> String {
         text += &format!("; about {} left", short_duration(seconds * 1000));
     }
     if *mirrors_fetched > 0 {
-        text += &format!("; {mirrors_fetched} mirrors of other datacenters are fetched again");
+        text += &format!("; {mirrors_fetched} mirrors of other datacenters are being fetched again");
     }
     let waiting = &listing.reclaim;
     if waiting.rows > 0 {
         let (bytes, rows, reason) = (short_bytes(waiting.bytes), short_count(waiting.rows), &waiting.reason);
-        text += &format!("; {bytes} of {rows} deleted or overwritten objects wait for reclaim: {reason}");
+        text += &format!("; {bytes} of {rows} deleted or overwritten objects are waiting to be reclaimed: {reason}");
     }
     if listing.deleted_bytes >= DELETED_BYTES_SHOWN_MIN {
-        text += &format!("; {} of deleted data wait to be returned to the disks", short_bytes(listing.deleted_bytes));
+        text += &format!("; {} of deleted data is waiting to be freed on disk", short_bytes(listing.deleted_bytes));
     }
     if listing.paused {
-        text += "; paused, `meridian repair resume` continues";
+        text += "; paused, continue with `meridian repair resume`";
     }
     text
 }

@@ -219,7 +219,7 @@ fn totals(status: &ReplicationStatus) -> String {
 fn everywhere(lag: &[LagCell]) -> Option<String> {
     let last = lag.iter().max_by_key(|cell| cell.durable_ms.unwrap_or(u64::MAX))?;
     let Some(behind) = last.durable_ms else {
-        return Some(format!("Everywhere: not known, {} has reported nothing of {} yet", last.to, last.from));
+        return Some(format!("Everywhere: not known, {} has not reported on {} yet", last.to, last.from));
     };
     let through = time(Timestamp::from_raw(last.data).unix_ms(), "%H:%M:%S");
     let mut line = format!("Everywhere: all writes up to {through}, {} ago", short_duration(behind));
@@ -262,7 +262,7 @@ fn reclaim(rows: &[DatacenterStatus]) -> Option<String> {
         format!("{} {} ({})", row.name, short_bytes(waiting.bytes), waiting.reason)
     });
     let waiting: Vec<String> = waiting.collect();
-    (!waiting.is_empty()).then(|| format!("Deleted data that waits for reclaim: {}", waiting.join(", ")))
+    (!waiting.is_empty()).then(|| format!("Deleted data waiting to be reclaimed: {}", waiting.join(", ")))
 }
 
 /// When the datacenters were last compared with each other, and what still differs.
@@ -292,7 +292,7 @@ fn log_kept(rows: &[DatacenterStatus]) -> Option<String> {
     let (name, bytes, most) = (&shortest.name, short_bytes(shortest.log_bytes), short_bytes(shortest.log_retain_bytes));
     if shortest.log_bytes >= shortest.log_retain_bytes {
         return Some(format!(
-            "WARN: {name} keeps {bytes} of log for others, more than log.retain_bytes ({most}): it is cut, and a \
+            "WARN: {name} keeps {bytes} of log for others, more than log.retain_bytes ({most}): it is truncated; a \
              datacenter that is away copies the metadata when it returns"
         ));
     }

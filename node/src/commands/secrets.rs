@@ -118,7 +118,7 @@ impl Rotation<'_> {
         if self.connection.json {
             say_json(&serde_json::json!({ "missing": missing }))?;
         } else if missing.is_empty() {
-            say(format!("all of the {} nodes can take part", listing.nodes.len() - without.len()))?;
+            say(format!("all {} nodes can take part", listing.nodes.len() - without.len()))?;
         } else {
             say(format!("missing: {}; start them, or name them with --without", missing.join(", ")))?;
         }
@@ -178,7 +178,7 @@ impl Rotation<'_> {
     async fn retire(&self, kind: SecretKind) -> Result<()> {
         let listing = self.listing().await?;
         let in_use = listing.versions.iter().find(|known| known.kind == kind && known.state == "used");
-        let version = in_use.context("the node names no version in use")?.version.clone();
+        let version = in_use.context("the node reports no version in use")?.version.clone();
         self.step(&SecretsStep::Use { kind, version, others_end_after_ms: Some(0) }).await.map(drop)
     }
 
@@ -203,7 +203,7 @@ impl Rotation<'_> {
                 let elapsed_ms = begun.elapsed().as_millis() as u64;
                 let left = elapsed_ms * u64::from(partitions - searched) / u64::from(searched.max(1));
                 remark(format!(
-                    "searched {searched} of {partitions} partitions for what is encrypted under the old key, about {} \
+                    "searched {searched} of {partitions} partitions for data encrypted under the old key, about {} \
                      left",
                     short_duration(left)
                 ));

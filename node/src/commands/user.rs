@@ -120,7 +120,7 @@ async fn set_active(
 ) -> Result<ExitCode> {
     let path = format!("{}/keys/{}", user_path(user), encode(access_key));
     let done: Value = client.send(Method::PUT, &path, Some(&json!({ "active": active }))).await?;
-    let state = if active { "in use again" } else { "out of use" };
+    let state = if active { "enabled" } else { "disabled" };
     show(connection, &done, || format!("Access key {access_key} of user {user} is {state}."))
 }
 

@@ -67,7 +67,7 @@ pub fn say_damage(listing: &VerificationListing) -> Result<()> {
     }
     for node in &listing.nodes {
         for volume in &node.missing_volumes {
-            say(format!("volume {volume} has no complete file on {}: it is copied from another node", node.node))?;
+            say(format!("volume {volume} has no complete file on {}: it will be copied from another node", node.node))?;
         }
         for file in &node.unopened {
             say(format!("{} can't open a volume: {file}", node.node))?;

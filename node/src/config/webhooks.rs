@@ -47,7 +47,7 @@ pub(super) fn check(sections: &[WebhookSection], base: &Path) -> Result<Vec<Webh
             return Err(field(at, "is not a name", advice));
         }
         if webhooks.iter().any(|known| known.name == section.name) {
-            return Err(field(at, "its name stands twice", "give each webhook its own"));
+            return Err(field(at, "its name is used twice", "give each webhook its own"));
         }
         let url = section.url.parse::<Uri>().ok();
         let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some());
@@ -95,7 +95,7 @@ mod tests {
         let refusal = |sections: &[WebhookSection]| check(sections, Path::new("/")).unwrap_err().to_string();
         let good = section("orders", "https://example.com/events");
         assert_eq!(check(std::slice::from_ref(&good), Path::new("/")).unwrap()[0].name, "orders");
-        assert!(refusal(&[good.clone(), good]).contains("stands twice"));
+        assert!(refusal(&[good.clone(), good]).contains("is used twice"));
         for url in ["ftp://example.com", "example.com", "/events", "https://"] {
             assert!(refusal(&[section("orders", url)]).contains("not the address"), "{url}");
         }

@@ -102,7 +102,7 @@ pub async fn change(
             let version = u32::from_str_radix(&version, 16).context("a version has 8 hex digits")?;
             let now = SystemClock::new().wall().unix_ms();
             if kind == SecretKind::ClusterKey && others_end_after_ms.is_some() {
-                bail!("a cluster key ends when nothing is sealed under it: use the step `retire`");
+                bail!("a cluster key ends only once it encrypts no data: use the step `retire`");
             }
             let others_end = others_end_after_ms.map(|after| now.saturating_add(after));
             if exchange.keeper().versions().get(kind, version).is_none_or(|_| version == 0) {
@@ -216,11 +216,11 @@ fn too_early(replaced_unix_ms: u64, now_unix_ms: u64, write_ms_max: u64, end_ses
     let sessions_left_ms = SESSION_MS_MAX.saturating_sub(replaced_for_ms);
     if writes_left_ms > 0 {
         let left = short_duration(writes_left_ms);
-        Some(format!("was used by writes that may still be running: give the command again in {left}"))
+        Some(format!("was used by writes that may still be running: run the command again in {left}"))
     } else if sessions_left_ms > 0 && !end_sessions {
         let left = short_duration(sessions_left_ms);
         Some(format!(
-            "is needed by temporary credentials: give the command again in {left}, or end these now with --end-sessions"
+            "is needed by temporary credentials: run the command again in {left}, or end them now with --end-sessions"
         ))
     } else {
         None

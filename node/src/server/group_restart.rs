@@ -96,7 +96,7 @@ pub struct VolumeReport {
 /// `UsageError` if the restart is unfinished. The message explains how to continue.
 pub(super) fn check_finished(data: &Path) -> Result<()> {
     if data.join(UNFINISHED).exists() {
-        bail!(UsageError("`meridian repair restart-groups` did not end on this node; run it again first".to_owned()));
+        bail!(UsageError("`meridian repair restart-groups` did not finish on this node; rerun it first".to_owned()));
     }
     Ok(())
 }
@@ -239,7 +239,7 @@ impl<'a> Restart<'a> {
         if !left.is_empty() {
             let left = left.join(", ");
             bail!(UsageError(format!(
-                "{left} would be left, too: this command is for the last node of a datacenter. Start {left}; name them \
+                "{left} would also remain: this command is for the last node of a datacenter. Start {left}; name them \
                  with --lost only if they are lost"
             )));
         }

@@ -51,7 +51,7 @@ impl Tasks {
     pub async fn join(mut self) {
         let ended = tokio::time::timeout(SERVERS_GRACE, async { while self.running.join_next().await.is_some() {} });
         if ended.await.is_err() {
-            tracing::warn!("some requests did not end in time");
+            tracing::warn!("some requests did not finish in time");
         }
         self.running.shutdown().await;
     }

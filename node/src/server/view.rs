@@ -69,7 +69,7 @@ impl View {
         let names = silent.iter().filter_map(|node| Some(map.node(*node)?.addresses.info.name.to_string()));
         let names = names.collect::<Vec<_>>().join(", ");
         let advice = "if they are lost for good, see `meridian repair restart-groups --help`";
-        (!names.is_empty()).then(|| format!("too few nodes are left to decide anything: start {names}; {advice}"))
+        (!names.is_empty()).then(|| format!("too few nodes are left to form a quorum: start {names}; {advice}"))
     }
 
     /// The free space on this node's disk.
@@ -117,7 +117,7 @@ impl NodeView for View {
         }
         let mut missing = Vec::new();
         if matches!(self.control.node_state(self.config.member.id), Some(NodeState::Leaving | NodeState::Removed)) {
-            missing.push("it leaves its datacenter; it still serves, but clients should use other nodes".to_owned());
+            missing.push("it is leaving its datacenter; it still serves, but move clients to other nodes".to_owned());
         }
         if let Some(rebuild) = self.replication.rebuild_progress().filter(|_| !self.replication.is_complete()) {
             missing.push(rebuild.text(self.config.datacenter.name.as_str(), self.now_unix_ms()));

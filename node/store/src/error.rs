@@ -23,7 +23,7 @@ pub enum StoreError {
     Failed { reason: String },
     #[error("store is closed")]
     Closed,
-    #[error("store has format {found:?}, this program knows {known:?}")]
+    #[error("store has format {found:?}, but this program supports {known:?}")]
     Format { found: String, known: &'static str },
     #[error("another snapshot is being installed into group {group}")]
     InstallBusy { group: GroupId },

@@ -124,7 +124,7 @@ impl Inner {
                     self.copy_pace.pause(began).await;
                 }
                 Ok(_) => {
-                    reasons.push(format!("{source:?} has no more than {offset} bytes"));
+                    reasons.push(format!("{source:?} has only {offset} bytes"));
                     sources.next();
                 }
                 Err(reason) => {

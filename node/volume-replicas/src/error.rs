@@ -62,7 +62,7 @@ impl ReplicaError {
 /// A failure between two nodes.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
-    #[error("node {node} has not made a batch durable within {} ms, and others can", .after.as_millis())]
+    #[error("node {node} has not made a batch durable within {} ms; other nodes are available", .after.as_millis())]
     Slow { node: NodeId, after: std::time::Duration },
     #[error("node {0} is not known in this datacenter")]
     UnknownNode(NodeId),
@@ -87,7 +87,7 @@ pub enum PeerError {
 pub enum Refusal {
     #[error("the call can't be understood: {0}")]
     Call(String),
-    #[error("the call is of another cluster")]
+    #[error("the call is from another cluster")]
     OtherCluster,
     #[error("the call comes from another datacenter ({0})")]
     OtherDatacenter(DatacenterId),

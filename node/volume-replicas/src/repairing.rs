@@ -63,7 +63,7 @@ impl Inner {
             let offset = part.start + bytes.len() as u64;
             let piece = self.piece(source, placement, offset, part.end - offset).await?;
             if piece.is_empty() {
-                return Err(format!("it has no more than {offset} bytes"));
+                return Err(format!("it has only {offset} bytes"));
             }
             bytes.extend_from_slice(&piece);
             if part.start + bytes.len() as u64 >= part.end {

@@ -256,7 +256,7 @@ impl Inner {
         let budget = budget.map_err(|error| Refusal::Failed(error.to_string()))?;
         let mut bytes = BytesMut::with_capacity(size as usize);
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| Refusal::Call(format!("its body broke off: {error}")))?;
+            let frame = frame.map_err(|error| Refusal::Call(format!("its body is truncated: {error}")))?;
             if let Ok(data) = frame.into_data() {
                 bytes.extend_from_slice(&data);
             }

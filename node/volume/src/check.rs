@@ -270,7 +270,7 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
         let committed = volume.committed();
         let length = volume.data.length()?;
         if length < committed {
-            tracing::error!(volume = %volume.id(), length, committed, "a volume's file has lost its end");
+            tracing::error!(volume = %volume.id(), length, committed, "a volume's file is truncated");
             volume.data.truncate(committed).map_err(|error| volume.fail(&error))?;
             restored += 1;
         }

@@ -32,7 +32,7 @@ pub enum VolumeError {
     DiskFull(VolumeId),
     #[error("needle of {size} bytes is larger than {size_max}")]
     NeedleTooLarge { size: usize, size_max: usize },
-    #[error("key {key} is used in volume {volume} already")]
+    #[error("key {key} is already used in volume {volume}")]
     KeyUsed { volume: VolumeId, key: NeedleKey },
     /// The needle was never written, has been deleted, or was requested with a wrong cookie.
     #[error("no needle {0:?}")]
@@ -46,11 +46,11 @@ pub enum VolumeError {
     /// were just received for a mirror, fetch them again, if necessary from another replica.
     #[error("volume {volume}: the needle at offset {offset} fails its checksum")]
     CorruptNeedle { volume: VolumeId, offset: u64 },
-    #[error("volume {volume}: offset {offset} is beyond {committed}, the end of what is here")]
+    #[error("volume {volume}: offset {offset} is beyond {committed}, the end of the local data")]
     Gap { volume: VolumeId, offset: u64, committed: u64 },
     #[error("volume {volume} is at epoch {current}; {requested} is not above it")]
     StaleEpoch { volume: VolumeId, current: Epoch, requested: Epoch },
-    #[error("volume {volume} holds {committed} bytes of the {sealed} that it was sealed at")]
+    #[error("volume {volume} has only {committed} bytes, but was sealed at {sealed}")]
     Incomplete { volume: VolumeId, committed: u64, sealed: u64 },
     /// seal-keeps-acknowledged: committed bytes are never truncated.
     #[error("volume {volume} has {committed} committed bytes; it can't be sealed at {sealed}")]

@@ -41,7 +41,7 @@ pub(crate) fn rebuild_index(volume: &Volume) -> Result<(), VolumeError> {
     journal.append_damaged(&damaged)?;
     journal.replace(&mut before.blocks, &*volume.disk, (&draft, &volume.files.index))?;
     before.synced_through = before.blocks.through();
-    tracing::warn!(volume = %volume.id(), "index journal written anew from the data");
+    tracing::warn!(volume = %volume.id(), "index journal rebuilt from the data");
     Ok(())
 }
 

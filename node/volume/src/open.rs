@@ -184,7 +184,7 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
     recovered.damaged.sort_unstable_by_key(|range| range.offset);
     recovered.damaged.dedup(); // the journal may list a range several times
     if let Some(reason) = &failed {
-        tracing::error!(volume = %state.volume, reason, "volume failed at its start");
+        tracing::error!(volume = %state.volume, reason, "volume failed at startup");
     }
     // If acknowledged bytes are lost, the closed timestamp stays zero. A higher value would claim that the missing
     // needles are present (closed-before-watermark).
@@ -332,7 +332,7 @@ impl Recovery<'_> {
         let lists_missing = sealed.is_some() || self.state.role == ReplicaRole::Mirror;
         if length < recorded && lists_missing && journal.through() >= recorded {
             // The journal shows which needles are missing. They are repaired like other damage.
-            tracing::error!(volume = %self.state.volume, length, recorded, "a volume's file has lost its end");
+            tracing::error!(volume = %self.state.volume, length, recorded, "a volume's file is truncated");
             journal.append_damaged(&missing)?;
             // Sync before the file is extended: after that, its length no longer shows that needles are missing.
             journal.sync()?;

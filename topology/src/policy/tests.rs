@@ -41,7 +41,7 @@ fn an_impossible_code_says_what_is_missing() {
     assert_eq!(refusal("110", &[vec![up]], None), "110 needs a second rack in dc-a; it has one");
     assert_eq!(
         refusal("020", &[vec![up], vec![up], vec![down]], None),
-        "020 needs a third rack in dc-a; it has two live with room, of three"
+        "020 needs a third rack in dc-a; it has two live with free space, out of three"
     );
     assert_eq!(
         refusal("001", &[vec![up], vec![up]], None),
@@ -49,7 +49,7 @@ fn an_impossible_code_says_what_is_missing() {
     );
     assert_eq!(
         refusal("002", &[vec![up, full, up], vec![up, up, up]], Some(1)),
-        "002 needs a third node in rack r0 of dc-a; it has two live with room, of three"
+        "002 needs a third node in rack r0 of dc-a; it has two live with free space, out of three"
     );
     assert_eq!(
         refusal("000", &[vec![full]], Some(1)),

@@ -143,7 +143,7 @@ impl Objects {
                 return Err(no_more(fid.volume));
             }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "it takes too long".to_owned(),
+            Err(_) => "it timed out".to_owned(),
         };
         // The append may have failed because the needle exists. If the needle has the same content, this is a repeated
         // write, which succeeds. If its content differs, the fid was used twice.

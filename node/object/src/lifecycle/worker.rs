@@ -126,7 +126,7 @@ impl Worker<'_> {
                         %failure,
                         bucket,
                         %partition,
-                        "lifecycle: a walk ended early; the next round begins anew"
+                        "lifecycle: a walk ended early; the next round starts over"
                     );
                 }
             }

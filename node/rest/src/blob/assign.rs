@@ -33,7 +33,7 @@ impl Arguments {
         let mut pairs = parse(parts.uri.query().unwrap_or("").as_bytes());
         if parts.method == Method::POST {
             let Ok(form) = Limited::new(body, FORM_SIZE_MAX).collect().await else {
-                return refused(StatusCode::PAYLOAD_TOO_LARGE, "a form of arguments has at most 8 KiB");
+                return refused(StatusCode::PAYLOAD_TOO_LARGE, "form arguments are limited to 8 KiB");
             };
             let form = form.to_bytes();
             let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());

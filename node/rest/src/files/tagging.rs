@@ -46,7 +46,7 @@ pub(super) async fn put(
         return Err(refused("UnsupportedMediaType", "send tags as application/json: {\"name\": \"value\"}"));
     }
     let Ok(body) = Limited::new(body, BODY_SIZE_MAX).collect().await else {
-        return Err(refused("TooLarge", "tags have at most 64 KiB"));
+        return Err(refused("TooLarge", "tags are limited to 64 KiB"));
     };
     let body = body.to_bytes();
     if authority

@@ -250,7 +250,7 @@ impl Report {
         if let Some(storage) = &self.storage {
             let _ = writeln!(
                 text,
-                "Disk: {} and {} of write-ahead logs; {:.0} bytes beyond the data per object.",
+                "Disk: {} and {} of write-ahead logs; {:.0} bytes of overhead per object.",
                 short_bytes(storage.disk.bytes - storage.disk.wal_bytes),
                 short_bytes(storage.disk.wal_bytes),
                 storage.beyond_data_bytes_per_object,

@@ -123,7 +123,7 @@ impl Hosted {
         let waited = tokio::time::timeout(START_TIMEOUT, async {
             while !ready_file.exists() {
                 if let Some(status) = process.try_wait()? {
-                    anyhow::bail!("the cluster ended with {status}");
+                    anyhow::bail!("the cluster exited with {status}");
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

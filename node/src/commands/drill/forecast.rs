@@ -48,7 +48,7 @@ impl Forecast {
             match is_silent {
                 true => format!("{lost} is already unreachable. If it is running, its clients are still served."),
                 false => {
-                    format!("Clients of {lost} are still served: its links are closed, not its ports for clients.")
+                    format!("Clients of {lost} are still served: its links are closed, but not its client ports.")
                 }
             },
         ];

@@ -177,7 +177,7 @@ impl Primary {
                 effects.push(Effect::Begin { node, attempt: attempt + 1 });
             }
             Event::LinkFailed { node, reason } => {
-                self.fail(format!("node {} does not append: {reason}", node.0), effects);
+                self.fail(format!("node {} failed to append: {reason}", node.0), effects);
             }
             Event::LocalFailed { reason } => self.fail(reason, effects),
             Event::NotifyDue => {

@@ -234,7 +234,7 @@ async fn unknown_callers_and_other_epochs_are_rejected() {
 
     let elsewhere = cluster.stranger(S, named("node-2.dc-a"), ClusterId([8; 16]));
     let refused = elsewhere.append(volume(1), NeedleKey(2), COOKIE, content(2, 10)).await.unwrap_err();
-    assert!(said(refused).contains("the call is of another cluster"));
+    assert!(said(refused).contains("the call is from another cluster"));
 
     // Raise the epoch in the registry only, so that calls name a newer epoch than the files have.
     cluster.begin_seal(1);

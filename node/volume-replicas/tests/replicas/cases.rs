@@ -81,7 +81,7 @@ async fn secondary_killed_during_an_append() {
     cluster.kill(S).await;
     disk.resume();
     assert!(lost.await.unwrap().unwrap_err().take_another());
-    assert!(cluster.wait_for_report(1).await.contains("node 2 does not append"));
+    assert!(cluster.wait_for_report(1).await.contains("node 2 failed to append"));
     assert!(cluster.append(P, 1, 51, 10).await.unwrap_err().take_another());
     end_well(cluster, T).await;
 }
@@ -226,7 +226,7 @@ async fn a_slow_secondary_is_replaced_if_another_node_is_available() {
     assert!(cluster.append(P, 1, 50, 10).await.unwrap_err().take_another());
     assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
     let reason = cluster.wait_for_report(1).await;
-    assert!(reason.contains("others can"), "{reason}");
+    assert!(reason.contains("other nodes are available"), "{reason}");
     let replicas = &cluster.nodes[&P].replicas;
     assert!(replicas.is_slow(S) && !replicas.is_slow(T));
     cluster.seal(P, 1).await.unwrap();
