@@ -150,14 +150,14 @@ impl Replication {
     }
 
     /// Queries `origin` for its "now". Retries until the deadline, because a request may have been sent over a dead
-    /// connection.
+    /// connection, or a proposal may have timed out. Another datacenter counts as unreachable after `SILENCE_MAX`.
     pub(crate) async fn now_at(
         &self,
         origin: DatacenterId,
         name: &str,
         until: Instant,
     ) -> Result<Timestamp, ReplicationError> {
-        let give_up = until.min(Instant::now() + SILENCE_MAX);
+        let give_up = if origin == self.inner.own() { until } else { until.min(Instant::now() + SILENCE_MAX) };
         loop {
             let is_last = Instant::now() >= give_up;
             match self.query_now(origin, name).await {
