@@ -432,7 +432,7 @@ impl Inner {
                 // The needle has not arrived here yet, or is damaged. Either another copy has it or the client gets an
                 // error (promise 8).
                 tracing::debug!(fid = ?piece.fid, %error, "reading bytes from another datacenter");
-                self.fetch_piece(&piece).await?
+                Box::pin(self.fetch_piece(&piece)).await?
             }
         };
         if bytes.len() != size {

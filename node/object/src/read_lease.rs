@@ -49,7 +49,8 @@ impl ReadLease {
         let now = Instant::now();
         let mut reason = "it was replaced or deleted meanwhile".to_owned();
         if !self.is_replaced {
-            match self.is_there(inner).await {
+            // Boxed, because few reads last this long and the future would enlarge that of every GET.
+            match Box::pin(self.is_there(inner)).await {
                 Ok(true) => self.found_at = now,
                 Ok(false) => self.is_replaced = true,
                 Err(error) => reason = error.to_string(),

@@ -1,7 +1,7 @@
 //! The metrics of one node, in the text format of Prometheus. `meridian dev` runs several nodes in one process. Each
 //! node therefore has its own recorder, and its REST port reports only its own metrics.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Recorder, Unit};
@@ -87,7 +87,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
 static METADATA: Metadata<'static> = Metadata::new("meridian", Level::INFO, None);
 
 /// The gateway that received a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestKind {
     S3,
     Rest,
@@ -108,17 +108,23 @@ pub struct NodeMetrics {
     handle: PrometheusHandle,
     /// A cache of metric handles, by gateway and status, then by operation. There are about a hundred operations. The
     /// cache avoids a lookup in the recorder, which would double the time of a small request.
-    requests: RwLock<HashMap<(RequestKind, u16), HashMap<String, RequestMetrics>>>,
+    requests: RwLock<BTreeMap<(RequestKind, u16), BTreeMap<String, RequestMetrics>>>,
     /// The rendered text of the gauges whose series can disappear. They bypass the recorder, which would keep every
     /// series forever.
     replaced: Mutex<BTreeMap<&'static str, String>>,
 }
 
 /// The metrics of one kind of request.
-#[derive(Clone)]
 struct RequestMetrics {
     total: Counter,
     duration: Histogram,
+}
+
+impl RequestMetrics {
+    fn count(&self, duration: Duration) {
+        self.total.increment(1);
+        self.duration.record(duration.as_secs_f64());
+    }
 }
 
 impl Default for NodeMetrics {
@@ -155,10 +161,12 @@ impl NodeMetrics {
 
     /// Counts one completed request.
     pub fn request(&self, kind: RequestKind, operation: &str, status: u16, duration: Duration) {
-        let known = self.requests.read().get(&(kind, status)).and_then(|by_name| by_name.get(operation).cloned());
-        let metrics = known.unwrap_or_else(|| self.request_metrics(kind, operation, status));
-        metrics.total.increment(1);
-        metrics.duration.record(duration.as_secs_f64());
+        if let Some(metrics) = self.requests.read().get(&(kind, status)).and_then(|by_name| by_name.get(operation)) {
+            return metrics.count(duration);
+        }
+        let metrics = self.request_metrics(kind, operation, status);
+        metrics.count(duration);
+        self.requests.write().entry((kind, status)).or_default().insert(operation.to_owned(), metrics);
     }
 
     fn request_metrics(&self, kind: RequestKind, operation: &str, status: u16) -> RequestMetrics {
@@ -167,9 +175,7 @@ impl NodeMetrics {
         let labels = vec![gateway.clone(), name.clone(), Label::new("status", status.to_string())];
         let total = self.counter("meridian_requests_total", labels);
         let duration = self.histogram("meridian_request_duration_seconds", vec![gateway, name]);
-        let metrics = RequestMetrics { total, duration };
-        self.requests.write().entry((kind, status)).or_default().insert(operation.to_owned(), metrics.clone());
-        metrics
+        RequestMetrics { total, duration }
     }
 
     pub fn counter(&self, name: &'static str, labels: Vec<Label>) -> Counter {

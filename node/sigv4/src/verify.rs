@@ -117,6 +117,11 @@ impl<'r> Claim<'r> {
         &self.scope
     }
 
+    /// The names of the signed headers, in lower case and in ascending order.
+    pub fn signed_headers(&self) -> &[&'r str] {
+        &self.signed
+    }
+
     /// The claim about the body. With `PayloadClaim::Body` the body must be read and hashed before `verify`.
     pub fn payload(&self) -> &PayloadClaim {
         &self.payload

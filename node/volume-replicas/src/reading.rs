@@ -34,7 +34,8 @@ impl Replicas {
         let Some(placement) = inner.elsewhere(fid, &error) else { return Err(error.into()) };
         let Range { start, end } = range;
         let verb = Verb::Read { key: fid.key, cookie: fid.cookie, start, end };
-        let bytes = inner.request_hedged(fid, &placement, verb, range.len()).await?;
+        // Boxed, so that the future of a local read stays small.
+        let bytes = Box::pin(inner.request_hedged(fid, &placement, verb, range.len())).await?;
         if bytes.len() != range.len() {
             let reason = format!("received {} bytes, expected {}", bytes.len(), range.len());
             return Err(ReplicaError::Unreadable { volume: fid.volume, reason });

@@ -1,7 +1,7 @@
 //! Verifies every form of signature that S3 has, before s3s sees the request.
 //!
 //! After verification, the request context holds the sender (the principal). A presigned URL can carry headers as query
-//! parameters; these are added to the request's headers.
+//! parameters; `Verified::finish` adds these to the request's headers.
 //!
 //! Invariants: the context names a principal only if the signature is valid, the access key exists and, for a temporary
 //! key, the session is valid; the headers in a presigned URL are used only after these checks.
@@ -43,40 +43,70 @@ enum Signature<'r> {
     Version2(ClaimV2),
 }
 
+/// The result of `Authentication::verify`. It is empty for an anonymous request.
+#[derive(Default)]
+#[must_use]
+pub(crate) struct Verified {
+    chunks: Option<ChunkVerifier>,
+    /// Whether the signature is in the query, in version 2 or 4.
+    is_presigned: bool,
+    /// A presigned URL of version 4, which lists the headers that it covers.
+    url: Option<Box<PresignedUrl>>,
+}
+
+impl Verified {
+    /// Adds the headers in the query of a presigned URL to the request. If the request's body consists of signed
+    /// chunks, returns the verifier for these chunks.
+    ///
+    /// # Errors
+    /// Those of `take_query_headers`.
+    pub fn finish(self, parts: &mut Parts) -> S3Result<Option<ChunkVerifier>> {
+        if self.is_presigned {
+            // With signature version 2, a header that the request already has always takes precedence.
+            take_query_headers(parts, |name| self.url.as_ref().is_none_or(|url| url.covers(name)))?;
+        }
+        Ok(self.chunks)
+    }
+}
+
 impl Authentication {
     pub fn new(credentials: Arc<dyn CredentialsProvider>, keys: Arc<KeyLimits>, clock: Clock) -> Self {
         let verifier = Verifier::new("s3").allow_unsigned_payload().allow_chunked_payload();
         Self { credentials, keys, verifier, clock }
     }
 
-    /// Verifies the signature of a request, if it has one, and stores the sender in the context. If the request's body
-    /// consists of signed chunks, returns the verifier for these chunks.
+    /// Verifies the signature of a request, if it has one, and stores the sender in the context. `claim` is the
+    /// signature in the `Authorization` header, if the caller has already parsed it.
     ///
     /// # Errors
     /// `SignatureDoesNotMatch`, `RequestTimeTooSkewed`, `AccessDenied` for an expired URL or an unsigned
     /// header, `SlowDown`, and the errors of `KeyHolder`.
-    pub async fn verify(&self, parts: &mut Parts, context: &RequestContext) -> S3Result<Option<ChunkVerifier>> {
-        let Some(signature) = Signature::of(parts)? else { return Ok(None) };
-        let access_key = signature.access_key().to_owned();
-        let holder = KeyHolder::of(&*self.credentials, &access_key).await?;
+    pub async fn verify(
+        &self,
+        parts: &Parts,
+        claim: Option<Claim<'_>>,
+        context: &RequestContext,
+    ) -> S3Result<Verified> {
+        let signature = match claim {
+            Some(claim) => Some(Signature::Header(claim)),
+            None => Signature::of(parts)?,
+        };
+        let Some(signature) = signature else { return Ok(Verified::default()) };
+        let access_key = signature.access_key();
+        let holder = KeyHolder::of(&*self.credentials, access_key).await?;
         let chunks = self.check(parts, &signature, holder.secret(), &context.target);
         let chunks = chunks.map_err(|failure| refused(&failure, parts))?;
-        let signed_headers = match signature {
-            Signature::Url(url) => Some(url),
-            Signature::Header(_) | Signature::Version2(_) => None,
-        };
         let token = session_token(&parts.headers, &parts.uri);
-        let principal = holder.principal(&*self.credentials, &access_key, token.as_deref()).await?;
-        if !context.take_place(&self.keys, &access_key, principal.is_admin()) {
+        let principal = holder.principal(&*self.credentials, access_key, token.as_deref()).await?;
+        if !context.take_place(&self.keys, access_key, principal.is_admin()) {
             return Err(key_is_busy());
         }
         context.set_principal(Arc::new(principal));
-        if !parts.headers.contains_key(AUTHORIZATION) {
-            // This is a presigned URL, so add the headers in its query to the request. With signature version 2, a
-            // header that the request already has always takes precedence.
-            take_query_headers(parts, |name| signed_headers.as_ref().is_none_or(|url| url.covers(name)))?;
-        }
-        Ok(chunks)
+        let url = match signature {
+            Signature::Url(url) => Some(Box::new(url)),
+            Signature::Header(_) | Signature::Version2(_) => None,
+        };
+        Ok(Verified { chunks, is_presigned: !parts.headers.contains_key(AUTHORIZATION), url })
     }
 
     fn check(

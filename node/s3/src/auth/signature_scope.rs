@@ -15,7 +15,7 @@ use s3s::{S3ErrorCode, S3Result};
 use crate::protocol::errors::{error, error_with_status, invalid_value};
 use crate::protocol::wire_values::url_decode;
 
-const SERVICE: &str = "s3";
+pub(crate) const SERVICE: &str = "s3";
 const TERMINAL: &str = "aws4_request";
 /// The signature parameters of a presigned URL.
 const PARAMETERS: [&str; 5] =

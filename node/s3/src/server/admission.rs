@@ -15,14 +15,14 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body::Body as _;
 use meridian_http_listener::RequestBody;
 use meridian_sigv4::{
-    ALGORITHM, AmzDate, ChunkVerifier, Chunked, DATE_HEADER, PAYLOAD_HEADER, PayloadHash, SIGNATURE_PARAMETER,
+    ALGORITHM, AmzDate, ChunkVerifier, Chunked, Claim, DATE_HEADER, PAYLOAD_HEADER, PayloadHash, SIGNATURE_PARAMETER,
     SIGNATURE_PARAMETER_V2,
 };
 use meridian_upload_bodies::ChunkFrames;
 use s3s::stream::DynByteStream;
 use s3s::{Body, S3Error, S3ErrorCode, S3Result};
 
-use crate::auth::signature_scope::check_scope;
+use crate::auth::signature_scope::{SERVICE, check_scope};
 use crate::object::put::DECODED_LENGTH;
 use crate::protocol::body_in::{BodyForm, InboundBody};
 use crate::protocol::checksums::{ALGORITHMS, SDK_ALGORITHM, header};
@@ -142,14 +142,17 @@ impl Admission {
         Ok(Body::from(stream))
     }
 
-    /// Checks the head of a request and returns its operation.
+    /// Checks the head of a request and returns its operation. An ordinary signature in the `Authorization` header is
+    /// parsed here and returned too, so that `authentication` does not parse it again.
     ///
     /// # Errors
     /// The error response.
-    pub fn admit_head(&self, parts: &Parts, resource: Resource) -> S3Result<Operation> {
-        self.check_head(parts)?;
-        check_scope(parts)?;
-        Operation::of(&parts.method, resource, parts.uri.query().unwrap_or_default())
+    pub fn admit_head<'r>(&self, parts: &'r Parts, resource: Resource) -> S3Result<(Operation, Option<Claim<'r>>)> {
+        let claim = self.check_head(parts)?;
+        if claim.is_none() {
+            check_scope(parts)?;
+        }
+        Ok((Operation::of(&parts.method, resource, parts.uri.query().unwrap_or_default())?, claim))
     }
 
     /// Reads the body of an IAM, STS or S3 Control request. The body is needed to verify the signature, so it is read
@@ -171,11 +174,17 @@ impl Admission {
         Ok((bytes, self.documents.room(length, false).await?))
     }
 
-    fn check_head(&self, parts: &Parts) -> S3Result<()> {
+    /// Returns the signature, if it is an ordinary one (see `ordinary_claim`).
+    fn check_head<'r>(&self, parts: &'r Parts) -> S3Result<Option<Claim<'r>>> {
         self.check_size_and_path(parts)?;
         // Check the digest before the signature, which would report an unreadable value as `SignatureDoesNotMatch`.
         check_digest(&parts.headers)?;
-        check_signature_form(parts, self.signature_v2)
+        let claim = ordinary_claim(parts);
+        match &claim {
+            Some(claim) => check_signed(parts, claim.signed_headers(), &[])?,
+            None => check_signature_form(parts, self.signature_v2)?,
+        }
+        Ok(claim)
     }
 
     /// # Errors
@@ -315,6 +324,17 @@ fn query_names(parts: &Parts) -> impl Iterator<Item = &str> {
     query_pairs(parts).map(|(name, _)| name)
 }
 
+/// Parses the signature that most requests have: a well-formed `Authorization` header of version 4 for this service,
+/// with `x-amz-date` and without a second signature in the query. Returns `None` for all other requests. For those,
+/// `check_signature_form` and `check_scope` find the error that S3 would return, if there is one.
+fn ordinary_claim(parts: &Parts) -> Option<Claim<'_>> {
+    let is_signature = |name| matches!(name, SIGNATURE_PARAMETER | SIGNATURE_PARAMETER_V2 | "AWSAccessKeyId");
+    if query_names(parts).any(is_signature) || !parts.headers.contains_key(DATE_HEADER) {
+        return None;
+    }
+    Claim::parse(parts).ok().filter(|claim| claim.scope().service == SERVICE && !claim.access_key().contains('/'))
+}
+
 fn check_signature_form(parts: &Parts, signature_v2: bool) -> S3Result<()> {
     let authorization = parts.headers.get(AUTHORIZATION);
     let presigned = query_names(parts).any(|name| name == SIGNATURE_PARAMETER);
@@ -340,7 +360,7 @@ fn check_signature_form(parts: &Parts, signature_v2: bool) -> S3Result<()> {
                 return Err(error(S3ErrorCode::AuthorizationHeaderMalformed, text));
             }
             check_date(&parts.headers, signed)?;
-            check_signed(parts, signed, &[])
+            check_signed(parts, &signed.split(';').collect::<Vec<_>>(), &[])
         }
         None if presigned => {
             let value = |wanted: &str| query_pairs(parts).find(|(name, _)| *name == wanted).map(|(_, value)| value);
@@ -360,7 +380,7 @@ fn check_signature_form(parts: &Parts, signature_v2: bool) -> S3Result<()> {
             let signed = signed.replace("%3B", ";").replace("%3b", ";");
             // A URL is presigned before its body is known, so the request may send `x-amz-content-sha256` without
             // signing it.
-            check_signed(parts, &signed, &[PAYLOAD_HEADER])
+            check_signed(parts, &signed.split(';').collect::<Vec<_>>(), &[PAYLOAD_HEADER])
         }
         // The request is anonymous. Authorisation (`guard`) decides later whether it is allowed.
         None => Ok(()),
@@ -416,17 +436,15 @@ fn check_digest(headers: &HeaderMap) -> S3Result<()> {
 /// A name in `SignedHeaders` counts only if it is spelled as in the canonical request. The signature might not cover a
 /// name with capitals or spaces, or a header whose value is not UTF-8. Anyone could then add that header to a captured
 /// request.
-fn check_signed(parts: &Parts, signed: &str, exempt: &[&str]) -> S3Result<()> {
-    let signed = signed.split(';');
-    let is_signed = |wanted: &str| signed.clone().any(|name| name == wanted);
+fn check_signed(parts: &Parts, signed: &[&str], exempt: &[&str]) -> S3Result<()> {
     let amz = parts.headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
-    let unsigned = std::iter::once("host").chain(amz).find(|name| !is_signed(name) && !exempt.contains(name));
+    let unsigned = std::iter::once("host").chain(amz).find(|name| !signed.contains(name) && !exempt.contains(name));
     if let Some(name) = unsigned {
         let mut denied = access_denied();
         denied.set_message(format!("There were headers present in the request which were not signed: {name}"));
         return Err(denied);
     }
-    if signed.clone().all(|name| is_covered(parts, name)) {
+    if signed.iter().all(|name| is_covered(parts, name)) {
         return Ok(());
     }
     Err(S3Error::new(S3ErrorCode::SignatureDoesNotMatch))

@@ -323,9 +323,9 @@ impl Responder {
         body: RequestBody,
         context: &Arc<RequestContext>,
     ) -> S3Result<Response<Body>> {
-        let operation = self.admission.admit_head(&parts, context.target.resource())?;
+        let (operation, claim) = self.admission.admit_head(&parts, context.target.resource())?;
         let session_read = self.session_read(&parts);
-        let chunks = self.authentication.verify(&mut parts, context).await?;
+        let chunks = self.authentication.verify(&parts, claim, context).await?.finish(&mut parts)?;
         let operation = operation.with_headers(&parts.headers);
         let (body, document) = self.admission.admit_body(&parts, operation, body, chunks, context)?;
         context.target.check()?;
@@ -333,7 +333,7 @@ impl Responder {
         match self.access.authorize(operation, &parts, document, context).await {
             Ok((authorized, _room)) => self.dispatch(&authorized, parts, body, context).await,
             Err(failure) => match session_read {
-                Some(parts) => self.read_elsewhere(parts, context).boxed().await.ok_or(failure),
+                Some(parts) => self.read_elsewhere(*parts, context).boxed().await.ok_or(failure),
                 None => Err(failure),
             },
         }
@@ -394,9 +394,9 @@ impl Responder {
     /// Refuses requests that must not be forwarded to another datacenter: those with an invalid signature, and
     /// anonymous ones that are not allowed. Only authenticated clients may occupy the slots for forwarding.
     async fn check_sender(&self, parts: &Parts, context: &Arc<RequestContext>) -> S3Result<()> {
-        let operation = self.admission.admit_head(parts, context.target.resource())?;
+        let (operation, claim) = self.admission.admit_head(parts, context.target.resource())?;
         let mut head = parts.clone();
-        self.authentication.verify(&mut head, context).await?;
+        self.authentication.verify(parts, claim, context).await?.finish(&mut head)?;
         context.target.check()?;
         match context.principal() {
             // A signed request is authorised by the other datacenter.
@@ -406,11 +406,11 @@ impl Responder {
     }
 
     /// Copies the head of a read that carries a causal token. The copy is needed if the read has to be forwarded later.
-    fn session_read(&self, parts: &Parts) -> Option<Parts> {
+    fn session_read(&self, parts: &Parts) -> Option<Box<Parts>> {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let came_here = parts.extensions.get::<Forwarded>().is_none();
         let is_in_session = self.forward.is_some() && parts.headers.contains_key(AFTER_HEADER);
-        (is_read && came_here && is_in_session).then(|| parts.clone())
+        (is_read && came_here && is_in_session).then(|| Box::new(parts.clone()))
     }
 
     /// Forwards a read whose causal token names writes that did not arrive here within the time limit

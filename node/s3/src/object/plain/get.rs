@@ -53,7 +53,7 @@ impl Gateway {
             // bytes a second time.
             Err(failure) => return Some(Err(object_error(failure, Some(context)))),
         };
-        let mut response = Response::new(body_of(outcome.body, outcome.info.size).await);
+        let mut response = Response::new(body_of(outcome.body, outcome.info.size));
         *response.headers_mut() = headers;
         Some(Ok(response))
     }
@@ -137,7 +137,7 @@ fn visible(text: &str) -> Option<HeaderValue> {
 }
 
 /// Builds the response body. If the whole object is already in memory as one piece, it is sent without a stream.
-async fn body_of(mut bytes: ByteStream, size: u64) -> Body {
+fn body_of(mut bytes: ByteStream, size: u64) -> Body {
     let first = bytes.next().now_or_never();
     match first {
         Some(Some(Ok(whole))) if whole.len() as u64 == size => Body::http_body_unsync(Full::new(whole)),
@@ -170,7 +170,7 @@ mod tests {
         for pieces in [vec![], vec!["abc"], vec!["a", "", "bc"]] {
             let size = pieces.concat().len() as u64;
             let bytes = stream::iter(pieces.clone().into_iter().map(|piece| Ok(Bytes::from_static(piece.as_bytes()))));
-            let body = body_of(bytes.boxed(), size).await;
+            let body = body_of(bytes.boxed(), size);
             assert!(body.bytes().is_none(), "an object's body was treated as a document");
             assert_eq!(BodyExt::collect(body).await.unwrap().to_bytes(), pieces.concat().as_bytes());
         }

@@ -24,7 +24,7 @@ fn parts(method: &str, uri: &str, headers: &[(&str, &str)]) -> Parts {
 
 fn code(parts: &Parts) -> (String, u16) {
     match admission().check_head(parts) {
-        Ok(()) => ("ok".to_owned(), 200),
+        Ok(_) => ("ok".to_owned(), 200),
         Err(error) => (error.code().as_str().to_owned(), error.status_code().unwrap().as_u16()),
     }
 }
@@ -66,7 +66,37 @@ fn names_that_no_canonical_request_would_have_do_not_count_as_signed() {
 }
 
 #[test]
-fn a_signature_has_a_moment() {
+fn a_well_formed_signature_is_parsed_once_and_still_gets_every_check() {
+    let admit = |uri: &str, credential: &str, signed: &str| {
+        let signature = "0".repeat(64);
+        let value = format!("AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={signed}, Signature={signature}");
+        let date = if signed.contains("x-amz-date") { "x-amz-date" } else { "date" };
+        let time = if date == "date" { "Thu, 01 Jan 2026 00:00:00 GMT" } else { "20260101T000000Z" };
+        let parts = parts("GET", uri, &[("host", "h"), ("authorization", &value), (date, time)]);
+        match admission().admit_head(&parts, Resource::Object) {
+            Ok((_, claim)) => claim.map_or("not parsed", |_| "parsed").to_owned(),
+            Err(refused) => refused.code().as_str().to_owned(),
+        }
+    };
+    let (credential, signed) = ("AK/20260101/r/s3/aws4_request", "host;x-amz-date");
+    for (uri, credential, signed, expected) in [
+        ("/b/k", credential, signed, "parsed"),
+        ("/b/k", credential, "date;host", "not parsed"),
+        ("/b/k", credential, "host", "AccessDenied"),
+        ("/b/k", credential, "x-amz-date", "AccessDenied"),
+        ("/b/k", credential, "host;range;x-amz-date", "SignatureDoesNotMatch"),
+        ("/b/k", "AK/20260101/r/ec2/aws4_request", signed, "AuthorizationHeaderMalformed"),
+        ("/b/k", "A/K/20260101/r/s3/aws4_request", signed, "AuthorizationHeaderMalformed"),
+        ("/b/k?X-Amz-Signature=0", credential, signed, "InvalidArgument"),
+        ("/b/k?Signature=0", credential, signed, "InvalidArgument"),
+        ("/b/k?AWSAccessKeyId=AK", credential, signed, "InvalidArgument"),
+    ] {
+        assert_eq!(admit(uri, credential, signed), expected, "{uri} {credential} {signed}");
+    }
+}
+
+#[test]
+fn a_signature_needs_a_date() {
     let date = ("date", "Sun, 30 Aug 2015 12:36:00 GMT");
     assert_eq!(code(&authorized("host;date", &[date])).0, "ok");
     assert_eq!(code(&authorized("host;x-amz-date", &[("x-amz-date", "20150830T123600Z")])).0, "ok");
